@@ -85,7 +85,9 @@ def _fork_cluster_nodes() -> Iterator[None]:
     """Fork the nodes of a `LocalCluster` like those of a `Server`. The soak starts them normally."""
     with pytest.MonkeyPatch.context() as patch:
         if not SOAK:
-            patch.setattr("deploy.sandbox.local_cluster._spawn", partial(ForkedProcess, has_sql=True, is_piped=False))
+            patch.setattr(
+                "deploy.server.sandbox.local_cluster._spawn", partial(ForkedProcess, has_sql=True, is_piped=False)
+            )
         yield
 
 

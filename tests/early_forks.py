@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from deploy.cli.main import main
+from deploy.tools.cli.main import main
 from frontend.evaluation.safepoints import INLINE_EXECUTORS
 from frontend.offload import interruptible
 from frontend.session.state.runner import Runner

@@ -39,8 +39,8 @@ def _fork_server(turn: int, has_sql: bool, mount_namespace: str) -> tuple[socket
     """
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
-        command = [sys.executable, "-m", __name__, "deploy.cli.main", "deploy.node.server"]
-        command += ["deploy.node.member_sql", "aiohttp.web"] if has_sql else []
+        command = [sys.executable, "-m", __name__, "deploy.tools.cli.main", "deploy.server.node.server"]
+        command += ["deploy.server.node.member_sql", "aiohttp.web"] if has_sql else []
         return ours, subprocess.Popen(command, stdin=theirs, stdout=subprocess.DEVNULL, cwd=Path(__file__).parents[1])
 
 

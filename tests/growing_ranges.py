@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from deploy.cli.main import main
+from deploy.tools.cli.main import main
 from storage.ranges import placement, placer
 from storage.ranges.range_map import RangeMap
 

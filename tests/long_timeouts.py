@@ -6,7 +6,7 @@ tests do not depend on the speed of the machine. It still notices a closed conne
 
 from __future__ import annotations
 
-from deploy.cli.main import main
+from deploy.tools.cli.main import main
 from tests.tiny_thresholds import replace_constants
 
 TIMEOUTS = {

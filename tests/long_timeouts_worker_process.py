@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from deploy.cli import main as cli
-from deploy.node import worker_process, worker_supervisor
+from deploy.server.node import worker_process, worker_supervisor
+from deploy.tools.cli import main as cli
 from tests.long_timeouts import TIMEOUTS
 from tests.tiny_thresholds import replace_constants
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from deploy.cli.main import main
+from deploy.tools.cli.main import main
 from frontend.types.character_types import icu
 
 if __name__ == "__main__":

@@ -53,7 +53,7 @@ PARTS = {
     "interleavings": Part(_files("compat", "interleavings")),
     **_shares("metamorphic", 6, Part(_files("metamorphic", "histories"))),
     "deploy": Part(("tests/deploy", "tests/loadtest")),
-    "fleet": Part(("tests/deploy/fleet",), 0),
+    "fleet": Part(("tests/deploy/control/fleet",), 0),
     "cluster": Part(("tests/cluster",)),
     "role-faults": Part(("tests/cluster/test_role_faults.py",), 0),
     "regions": Part(_files("cluster", "three_regions lock_waits local_cluster region_activity"), 0),

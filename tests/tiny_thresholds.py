@@ -10,7 +10,7 @@ import os
 import sys
 from importlib import import_module
 
-from deploy.cli.main import main
+from deploy.tools.cli.main import main
 from frontend.session.state.limits import Limits
 
 CONSTANTS: dict[str, dict[str, float]] = {

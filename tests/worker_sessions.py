@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import sys
 
-from deploy.cli.main import main
-from deploy.node.worker_supervisor import WorkerProcesses
+from deploy.server.node.worker_supervisor import WorkerProcesses
+from deploy.tools.cli.main import main
 
 if __name__ == "__main__":
     WorkerProcesses._own_load = lambda self: sys.maxsize  # type: ignore[method-assign]

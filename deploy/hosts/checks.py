@@ -10,10 +10,10 @@ from collections.abc import Sequence
 
 import msgspec
 
+from deploy.control.service.settings import ServiceSettings
 from deploy.hosts.package import CURRENT, RELEASES, Package
 from deploy.hosts.remote import UNIT, Remote
-from deploy.keys.directory import ENABLE_HINT
-from deploy.service.settings import ServiceSettings
+from deploy.server.keys.directory import ENABLE_HINT
 
 MEMORY_BYTES_MIN = 1 << 30
 DISK_BYTES_MIN = 2 << 30

@@ -9,9 +9,9 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from deploy.config import ConfigError, NodeName, load_settings
-from deploy.keys.kms import packages_for
-from deploy.service.settings import ServiceSettings
+from deploy.control.service.settings import ServiceSettings
+from deploy.server.config import ConfigError, NodeName, load_settings
+from deploy.server.keys.kms import packages_for
 
 DIRECTORY = "/var/lib/boreal-service"
 CONFIGURATION = "/etc/boreal/service.toml"

@@ -3,7 +3,7 @@
     boreal-0.1.0-1a2b3c4d.tar.gz
       package.json                            metadata
       lib/python3.11/site-packages/…          Boreal and its dependencies
-      systemd → …/deploy/systemd              the units
+      systemd → …/deploy/hosts/systemd              the units
       bin/python3 → /usr/bin/python3.11       the host's interpreter
       bin/boreal                              the command
       bin/activate                            makes this the active release
@@ -133,7 +133,7 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
         for command, text in (("boreal", _LAUNCHER), ("activate", _ACTIVATE)):
             (tree / "bin" / command).write_text(text)
             (tree / "bin" / command).chmod(0o755)
-        (tree / "systemd").symlink_to(f"{_PACKAGES}/deploy/systemd")
+        (tree / "systemd").symlink_to(f"{_PACKAGES}/deploy/hosts/systemd")
         (tree / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
         about = Package(name, VERSION, _PYTHON, platform.machine(), _libc(libraries))
         (tree / ABOUT).write_bytes(msgspec.json.encode(about))
@@ -260,7 +260,9 @@ def _sources() -> dict[Path, bytes]:
         path.relative_to(SOURCE): path.read_bytes()
         for folder in _FOLDERS
         for path in sorted((SOURCE / folder).rglob("*"))
-        if path.is_file() and path.suffix not in (".pyc", ".md") and not path.is_relative_to(SOURCE / "deploy/launcher")
+        if path.is_file()
+        and path.suffix not in (".pyc", ".md")
+        and not path.is_relative_to(SOURCE / "deploy/tools/launcher")
     }
 
 

@@ -18,14 +18,14 @@ from pathlib import Path
 
 import msgspec
 
-from deploy import client_environment
-from deploy.certificates import LocalTls
-from deploy.fleet.commands import FleetStatus, HostStatus
+from deploy.control.fleet.commands import FleetStatus, HostStatus
+from deploy.control.service.settings import FLEET_KEY_NAME, ServiceSettings
 from deploy.hosts.checks import Facts, Finding, check_host, fetch_facts
 from deploy.hosts.inventory import CONFIGURATION, DIRECTORY, Inventory
 from deploy.hosts.package import RELEASES, describe, prune_script, unpack_script
 from deploy.hosts.remote import UNIT, Remote, RemoteError, Remotes, RolloutError
-from deploy.service.settings import FLEET_KEY_NAME, ServiceSettings
+from deploy.server import client_environment
+from deploy.server.certificates import LocalTls
 from journal.durable_files import replace_file
 
 STALLED_SECONDS_MAX = 300

@@ -16,7 +16,7 @@ FACT_CHARACTERS_MAX = 5000
 """The length at which a detail of an event is truncated. A statement from `format_for_log` is shorter."""
 
 logger = logging.getLogger("boreal.audit")
-"""The audit logger, which `deploy.logs` enables or disables."""
+"""The audit logger, which `deploy.server.logs` enables or disables."""
 
 _CONTROLS = {code: f"\\x{code:02x}" for code in (*range(32), 127)} | {9: "\\t", 10: "\\n", 13: "\\r"}
 

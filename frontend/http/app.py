@@ -4,7 +4,7 @@
     GET /health     200 while the process is running
     GET /ready      200 if the node serves clients; 503 while it is draining, lacks disk space or has no quorum
     GET /status     the detailed status that `boreal status` prints, as one JSON object
-    GET /metrics    Prometheus text format; the metrics are listed in deploy/monitoring/metrics.py
+    GET /metrics    Prometheus text format; the metrics are listed in deploy/server/monitoring/metrics.py
                     With ?history, the last hour of the console's charts as JSON
     GET /v1/stream  the change stream (CDC), for authenticated clients; see `frontend.http.streams`
     POST /sql       one SQL statement or transaction; see `frontend.http.sql`

@@ -8,7 +8,7 @@
 Only the composition root knows the content of the files (`storage.base_snapshot`), and a witness requests none. This
 module treats them as opaque files in a directory that does not change during the transfer. Received files are not used
 until the marker exists, and a crash before then restarts the transfer. The marker is removed last, after everything is
-installed (`deploy.data.view_consumer`), so a crash during installation repeats the installation.
+installed (`deploy.server.data.view_consumer`), so a crash during installation repeats the installation.
 
 The receiver trusts the sender's hash chain value for the start of the log. All later events are verified, and the
 storage view checks whether the base snapshot belongs to the same history.

@@ -14,12 +14,12 @@ clocks, including its own, agree with it than disagree. If only two nodes are co
 their clocks. A clock that has not been compared with any other is not trusted, unless there is no other node. A clock
 without an error bound is neither trusted nor used as evidence.
 
-**Purpose.** Clock-based reads (`deploy.node.strong_reads`) miss acknowledged commits if the local clock is behind, or
-the leader's is ahead, by more than the bounds. They therefore require a trusted local clock, a leader's clock that
-agrees with it, and a closed timestamp no later than a correct clock could have issued (`may_read`). The last check is
-needed because closed timestamps from a leader whose clock was ahead persist after that clock is corrected. A leader
-that distrusts its clock publishes no closed timestamps (`may_close_timestamps`), and a node that distrusts its clock
-does not use it to time commit acknowledgments (`journal.runtime.applier`).
+**Purpose.** Clock-based reads (`deploy.server.node.strong_reads`) miss acknowledged commits if the local clock is
+behind, or the leader's is ahead, by more than the bounds. They therefore require a trusted local clock, a leader's
+clock that agrees with it, and a closed timestamp no later than a correct clock could have issued (`may_read`). The last
+check is needed because closed timestamps from a leader whose clock was ahead persist after that clock is corrected. A
+leader that distrusts its clock publishes no closed timestamps (`may_close_timestamps`), and a node that distrusts its
+clock does not use it to time commit acknowledgments (`journal.runtime.applier`).
 
 **Limitations.** The resolution is half a round trip: between regions 60 ms apart, an error below 30 ms may go
 undetected unless a closer member sees it. The error bounds come from the operator or the kernel. Skew within them is

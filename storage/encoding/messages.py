@@ -32,7 +32,7 @@ NOTIFICATIONS_PREFIX = keys.prefix(NOTIFICATIONS_STORAGE_ID, 0)
 AUTO_STATISTICS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 2)
 """The results of automatic ANALYZE (`frontend.sql.planner.auto_statistics`)."""
 ERASURE_KEY = keys.prefix(PRESENCE_STORAGE_ID, 3)
-"""The timestamp (µs, 8 bytes) before which every node must erase its history (`deploy.data.erasure`)."""
+"""The timestamp (µs, 8 bytes) before which every node must erase its history (`deploy.server.data.erasure`)."""
 STATUS_REQUESTS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 9)
 """Requests for the status of transactions, and their answers (`frontend.services.status_requests`)."""
 DERIVED_KEY = keys.prefix(JOBS_STORAGE_ID, 3)

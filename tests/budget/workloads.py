@@ -20,8 +20,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from deploy.config import Config
-from deploy.node.server import Node
+from deploy.server.config import Config
+from deploy.server.node.server import Node
 from frontend.wire.codec.messages import message
 from journal.log.fsync import InlineSynchronizer
 from journal.runtime.host import real_environment

@@ -101,7 +101,7 @@ class Isolation(enum.Enum):
 
 
 class ReadPath(enum.Enum):
-    """How the transaction obtained its snapshot (`deploy.node.strong_reads`). All but AS_OF guarantee strong reads."""
+    """How the transaction obtained its snapshot. All but AS_OF guarantee strong reads."""
 
     LOCAL = "local"
     INDEX = "index"

@@ -23,9 +23,9 @@ from random import Random
 import psycopg
 import uvloop
 
-from deploy.config import load
-from deploy.node.server import Node
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.config import load
+from deploy.server.node.server import Node
+from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from loadtest.regions.join import FILLED_TABLE
 from loadtest.regions.measure import TABLES

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from deploy.cli.main import main
-from deploy.data import retention
+from deploy.server.data import retention
+from deploy.tools.cli.main import main
 from storage import maintenance
 
 if __name__ == "__main__":

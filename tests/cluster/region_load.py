@@ -21,8 +21,8 @@ from typing import Any
 
 import psycopg
 
-from deploy.admin.api import LeaderOrder, send_admin_request
-from deploy.monitoring.status import fetch_status
+from deploy.server.admin.api import LeaderOrder, send_admin_request
+from deploy.server.monitoring.status import fetch_status
 from tests.region import gateway_region, region
 from tests.server import Server
 

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import psycopg
 
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.sandbox.local_cluster import LocalCluster
 
 ROUNDS = 20
 REST_SECONDS = 0.05

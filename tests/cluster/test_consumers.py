@@ -27,7 +27,7 @@ import aiohttp
 import psycopg
 import pytest
 
-from deploy.sandbox.local_cluster import LocalCluster, NodePlace
+from deploy.server.sandbox.local_cluster import LocalCluster, NodePlace
 from loadtest.replication import ReplicationClient, ReplicationError
 from loadtest.target import Target
 from tests.frontend.http.webhook_receiver import Receiver

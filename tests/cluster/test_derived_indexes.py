@@ -15,8 +15,8 @@ from contextlib import closing, suppress
 import psycopg
 import pytest
 
-from deploy.admin.api import fetch_range_locations
-from deploy.backup.verify_cluster import verify_cluster
+from deploy.server.admin.api import fetch_range_locations
+from deploy.server.backup.verify_cluster import verify_cluster
 from journal.event import FIRST_TABLE, WriteKind
 from journal.log.event_log import EventLog
 from journal.runtime.host import real_environment

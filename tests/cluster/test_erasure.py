@@ -26,10 +26,10 @@ import psycopg
 import pytest
 from click.testing import CliRunner, Result
 
-from deploy.admin.api import borrow_checkpoint
-from deploy.cli.main import main
-from deploy.data.verify import verify_directory
-from deploy.monitoring.status import fetch_status
+from deploy.server.admin.api import borrow_checkpoint
+from deploy.server.data.verify import verify_directory
+from deploy.server.monitoring.status import fetch_status
+from deploy.tools.cli.main import main
 from loadtest.target import foreign_environment
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
 from tests.cluster.test_slots import following

@@ -27,9 +27,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.config import Config
-from deploy.node.exit_status import EXIT_FAILURE, EXIT_JOURNAL, EXIT_VIEW
-from deploy.node.server import Node
+from deploy.server.config import Config
+from deploy.server.node.exit_status import EXIT_FAILURE, EXIT_JOURNAL, EXIT_VIEW
+from deploy.server.node.server import Node
 from journal.environment import Environment
 from journal.log.segment import HEADER_BYTES, Record, encode_record, scan
 from journal.runtime.host import SystemClock, SystemDisk, SystemNetwork

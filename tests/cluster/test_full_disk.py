@@ -24,8 +24,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.data import space_recovery
-from deploy.monitoring.status import NodeStatus, fetch_status
+from deploy.server.data import space_recovery
+from deploy.server.monitoring.status import NodeStatus, fetch_status
 from loadtest.target import free_port
 from tests.server import Server, start_together
 from tests.soak import needs_full_node, soak

@@ -18,11 +18,11 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy import config
-from deploy.backup.planning import RestorePoint
-from deploy.backup.restore import restore
+from deploy.server import config
+from deploy.server.backup.planning import RestorePoint
+from deploy.server.backup.restore import restore
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
-from tests.deploy.backup.test_timelines import assert_refused, back_up, cursors_through, insert
+from tests.deploy.server.backup.test_timelines import assert_refused, back_up, cursors_through, insert
 from tests.frontend.stream.test_decoder import STATEMENTS
 from tests.server import ScaleOut, Server
 from tests.soak import soak

@@ -10,7 +10,7 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from deploy.admin.api import MemberOrder, send_admin_request
+from deploy.server.admin.api import MemberOrder, send_admin_request
 from frontend.wire.cancellation import NODE_SHIFT
 from loadtest.target import free_port
 from tests.server import Server

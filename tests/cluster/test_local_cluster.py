@@ -21,10 +21,10 @@ import msgspec
 import psycopg
 import pytest
 
-from deploy.config import ConfigError, load
-from deploy.sandbox.local_cluster import ClusterError, LocalCluster, parse_duration_us, parse_wan
+from deploy.server.config import ConfigError, load
+from deploy.server.sandbox.local_cluster import ClusterError, LocalCluster, parse_duration_us, parse_wan
 from loadtest.target import foreign_environment, free_port
-from tests.deploy.cli.terminal import paste, printed_commands
+from tests.deploy.tools.cli.terminal import paste, printed_commands
 from tests.stopwatch import stopwatch
 
 ROOT = Path(__file__).parent.parent.parent
@@ -86,7 +86,7 @@ def test_stop_ends_nodes_that_joined_later(tmp_path: Path) -> None:
     other.nodes = (*other.nodes, msgspec.structs.replace(other.nodes[0], name="n4", founder=False))
     other._write()
     program = (
-        "import sys, time, pathlib; from deploy.data_directory import lock\n"
+        "import sys, time, pathlib; from deploy.server.data_directory import lock\n"
         "with lock(pathlib.Path(sys.argv[1])): print('locked', flush=True); time.sleep(60)"
     )
     made.data("n4").mkdir(parents=True)

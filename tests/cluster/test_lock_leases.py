@@ -16,7 +16,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from deploy.monitoring.status import fetch_status
+from deploy.server.monitoring.status import fetch_status
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from tests.cluster import test_region_locks as without_leases
 from tests.cluster.test_region_locks import PLACEMENTS, REGIONS, Connection, Sessions

@@ -18,7 +18,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.sandbox.local_cluster import LocalCluster
 from tests.cluster.test_three_regions import (
     cluster,
     connect,

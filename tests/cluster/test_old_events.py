@@ -24,8 +24,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.admin.api import ControlError, MemberOrder, send_admin_request
-from deploy.data.retention import LENT_SECONDS
+from deploy.server.admin.api import ControlError, MemberOrder, send_admin_request
+from deploy.server.data.retention import LENT_SECONDS
 from loadtest.target import free_port
 from tests.server import Server
 

@@ -15,8 +15,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.certificates import make_authority, make_client, make_node
-from deploy.sandbox.local_cluster import HOST, LocalCluster
+from deploy.server.certificates import make_authority, make_client, make_node
+from deploy.server.sandbox.local_cluster import HOST, LocalCluster
 from journal.raft.transport import CHANNEL, PROTOCOL_VERSION, Hello, _encode
 from journal.remote.channel import encode
 from tests.soak import soak

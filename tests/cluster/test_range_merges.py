@@ -14,14 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from deploy.backup.create import BackupWriter
-from deploy.backup.encryption import EncryptingTarget
-from deploy.backup.parts import read_parts
-from deploy.backup.prune import verify
-from deploy.backup.target import DirectoryTarget
-from deploy.backup.verify_cluster import verify_cluster
-from deploy.data.verify import verify_storage_node
-from tests.deploy.backup.test_ranges_end_to_end import boreal, query, until
+from deploy.server.backup.create import BackupWriter
+from deploy.server.backup.encryption import EncryptingTarget
+from deploy.server.backup.parts import read_parts
+from deploy.server.backup.prune import verify
+from deploy.server.backup.target import DirectoryTarget
+from deploy.server.backup.verify_cluster import verify_cluster
+from deploy.server.data.verify import verify_storage_node
+from tests.deploy.server.backup.test_ranges_end_to_end import boreal, query, until
 from tests.server import ScaleOut, Server
 from tests.soak import needs_full_node, soak
 

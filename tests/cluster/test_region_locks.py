@@ -22,7 +22,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.sandbox.local_cluster import LocalCluster
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.session.commands.large_statements import TEXT_KEPT_MAX
 from frontend.session.commands.results import HELD_BYTES_MAX

@@ -25,8 +25,8 @@ import msgspec
 import psycopg
 import pytest
 
-from deploy.backup.listing import exact_time
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.backup.listing import exact_time
+from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Event
 from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk

@@ -26,14 +26,14 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.node.exit_status import EXIT_ERROR, EXIT_FAILURE
-from deploy.sandbox.faults import FaultSettings, write_faults
+from deploy.server.node.exit_status import EXIT_ERROR, EXIT_FAILURE
+from deploy.server.sandbox.faults import FaultSettings, write_faults
 from loadtest.builds import checkout
 from tests.cluster.test_erasure import DELETIONS, HISTORY, SETTINGS, Markers, erase, run
 from tests.cluster.test_full_disk import status_of
 from tests.cluster.test_index_builds import assert_index_is_complete
 from tests.cluster.test_moving_consumer import SECONDS_MAX, value_of, wait_until
-from tests.deploy.keys.places import Disk, mounted_disk
+from tests.deploy.server.keys.places import Disk, mounted_disk
 from tests.server import OLDEST_PEER, ScaleOut, Server
 from tests.soak import needs_full_node, soak
 from tests.stopwatch import stopwatch

@@ -25,12 +25,12 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.admin.api import ControlError, DrainOrder, LeaderOrder, MemberOrder, send_admin_request
-from deploy.cli.main import main
-from deploy.config import load
-from deploy.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
-from deploy.monitoring.status import NodeStatus
-from deploy.sandbox.local_cluster import ClusterError, LocalCluster
+from deploy.server.admin.api import ControlError, DrainOrder, LeaderOrder, MemberOrder, send_admin_request
+from deploy.server.config import load
+from deploy.server.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
+from deploy.server.monitoring.status import NodeStatus
+from deploy.server.sandbox.local_cluster import ClusterError, LocalCluster
+from deploy.tools.cli.main import main
 from loadtest.target import foreign_environment
 from tests.cluster.test_local_cluster import ROOT, boreal
 from tests.frontend.http.webhook_receiver import Receiver

@@ -13,7 +13,7 @@ import re
 import pytest
 from psycopg import pq
 
-from deploy.admin.api import MemberOrder, send_admin_request
+from deploy.server.admin.api import MemberOrder, send_admin_request
 from loadtest.target import free_port
 from tests.server import Server
 from tests.soak import soak

@@ -20,7 +20,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.sandbox.local_cluster import LocalCluster
 from tests.oracle import Oracle
 from tests.soak import soak
 from tests.stopwatch import stopwatch

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from deploy.cli import main
+from deploy.tools.cli import main
 
 _ROOT = str(Path(main.__file__).resolve().parents[2]) + os.sep
 _PACKAGES = tuple(_ROOT + package + os.sep for package in ("journal", "storage", "frontend", "deploy"))

@@ -24,7 +24,7 @@ import msgspec
 import psycopg
 import pytest
 
-from deploy.admin.api import MemberOrder, send_admin_request
+from deploy.server.admin.api import MemberOrder, send_admin_request
 from frontend.columnar.files import SavedColumns
 from loadtest import tpch
 from loadtest.cpu_time import cpu_time_seconds
@@ -536,7 +536,7 @@ def test_tpch(oracle_dsn: str) -> None:
 
 @soak
 def test_the_fork_server_of_the_service_does_not_import_duckdb() -> None:
-    program = "import sys, deploy.service.fork_server as it; it._preload(); sys.exit('duckdb' in sys.modules)"
+    program = "import sys, deploy.control.service.fork_server as it; it._preload(); sys.exit('duckdb' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
 
 

@@ -13,9 +13,9 @@ import duckdb
 import pytest
 from click.testing import CliRunner, Result
 
-from deploy.backup.target import DirectoryTarget, open_target
-from deploy.cli import parquet
-from deploy.cli.main import main
+from deploy.server.backup.target import DirectoryTarget, open_target
+from deploy.tools.cli import parquet
+from deploy.tools.cli.main import main
 from tests.bucket import bucket
 from tests.server import Server
 from tests.soak import soak

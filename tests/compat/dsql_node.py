@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 from time import monotonic
 
-from deploy.cli import main as cli
-from deploy.node import worker_process, worker_supervisor
+from deploy.server.node import worker_process, worker_supervisor
+from deploy.tools.cli import main as cli
 from frontend.session.state import strict
 from frontend.sql.dsql import rules, transaction
 

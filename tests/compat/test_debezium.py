@@ -26,7 +26,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.sandbox.local_cluster import LocalCluster
 from loadtest.target import free_port
 from tests.compat.test_subscription import TYPES
 from tests.oracle import Oracle

@@ -12,7 +12,7 @@ import random
 import psycopg
 import pytest
 
-from deploy.sql_scripts import statements
+from deploy.tools.sql_scripts import statements
 from frontend.sql.parser.nonstandard_strings import CHARACTERS_MAX, MARKS_MAX
 from frontend.sql.parser.redaction import format_for_log
 from tests.oracle import Oracle

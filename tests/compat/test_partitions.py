@@ -13,7 +13,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.data.verify import verify_directory
+from deploy.server.data.verify import verify_directory
 from tests.oracle import Oracle
 from tests.server import Server
 from tests.soak import needs_full_node

@@ -54,7 +54,7 @@ EXEMPT_STATEMENTS: dict[type[ast.Statement], str] = {
     ast.CreateDatabase: "in no block: tests/compat/test_databases.py",
     ast.DropDatabase: "in no block: tests/compat/test_databases.py",
     ast.SecurityLabel: "not in PostgreSQL: tests/frontend/session/test_history_privilege.py",
-    ast.IamGrant: "not in PostgreSQL: tests/deploy/node/test_iam.py compares it with setting a password",
+    ast.IamGrant: "not in PostgreSQL: tests/deploy/server/node/test_iam.py compares it with setting a password",
     ast.AlterExtension: "PostgreSQL here has no extension that Boreal could change",
 }
 

@@ -24,9 +24,9 @@ from time import perf_counter, thread_time
 
 import uvloop
 
-from deploy.config import Config
-from deploy.node.process import tune_garbage_collection
-from deploy.node.server import Node
+from deploy.server.config import Config
+from deploy.server.node.process import tune_garbage_collection
+from deploy.server.node.server import Node
 from frontend.session.protocol.startup import open_session
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import message

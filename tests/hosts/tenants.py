@@ -20,8 +20,8 @@ from typing import Any
 from cryptography import x509
 from pg8000.native import Connection, DatabaseError
 
-from deploy.admin.api import ControlError, fetch_position
-from deploy.service.client import ServiceClient
+from deploy.control.service.client import ServiceClient
+from deploy.server.admin.api import ControlError, fetch_position
 from frontend.wire.auth.access_keys import AccessKeys
 
 SERVICE = Path("/var/lib/boreal-service")

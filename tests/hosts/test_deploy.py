@@ -22,8 +22,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from deploy.backup.encryption import make_key
 from deploy.hosts.package import build, describe
+from deploy.server.backup.encryption import make_key
 from tests.docs.transcript import code_blocks
 from tests.hosts.machines import TOOLS, Machine, Machines, run
 from tests.server import Server
@@ -164,7 +164,7 @@ def altered(package: Path, name: str, change: tuple[str, str]) -> Path:
         old = describe(package)
         tree = Path(temporary) / old.name
         (tree / "package.json").write_bytes(msgspec.json.encode(msgspec.structs.replace(old, name=name, version=name)))
-        (node,) = tree.glob("lib/*/site-packages/deploy/node/server.py")
+        (node,) = tree.glob("lib/*/site-packages/deploy/server/node/server.py")
         text = node.read_text()
         assert text.count(change[0]) == 1
         node.write_text(text.replace(*change))

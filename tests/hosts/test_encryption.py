@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.deploy.keys.places import Disk
+from tests.deploy.server.keys.places import Disk
 from tests.hosts import test_deploy
 from tests.hosts.machines import Machine, run
 from tests.hosts.test_deploy import (

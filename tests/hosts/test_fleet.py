@@ -24,12 +24,12 @@ import psutil
 import psycopg
 import pytest
 
-from deploy.fleet.commands import STATUS, FleetStatus, ask
+from deploy.control.fleet.commands import STATUS, FleetStatus, ask
 from deploy.hosts.inventory import DIRECTORY
 from deploy.hosts.package import build, describe
 from deploy.hosts.rollout import KEY_FILE, UNFINISHED_FILE
 from tests.cluster.chaos.recorder import now_us
-from tests.deploy.fleet.fleets import EAST, OHIO, WEST, Described, until
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, until
 from tests.docs.transcript import code_blocks
 from tests.hosts.fleet_load import Load, Route
 from tests.hosts.machines import Machine, Machines

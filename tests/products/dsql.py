@@ -20,10 +20,10 @@ from pathlib import Path
 
 import certifi
 
-from deploy.client_environment import FILE_NAME, SECRET_VARIABLE
+from deploy.server.client_environment import FILE_NAME, SECRET_VARIABLE
 from frontend.wire.auth.access_keys import AccessKeys
 from loadtest.service import sourced
-from tests.deploy.service.aws import QUICKLY, Service
+from tests.deploy.control.service.aws import QUICKLY, Service
 from tests.products.products import Product, run_program
 from tests.server import Server
 

@@ -1,6 +1,6 @@
 """The MCP Inspector's command line uses every tool of `boreal mcp`, over both transports.
 
-It runs the same scripts as the SDK's client in tests/deploy/mcp, with one Inspector process for each call.
+It runs the same scripts as the SDK's client in tests/deploy/tools/mcp, with one Inspector process for each call.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from loadtest.target import foreign_environment
-from tests.deploy.mcp.tasks import TOOLS, Agent, run_all
-from tests.deploy.mcp.test_server import COMMAND, TOKEN, http_server, new_database
+from tests.deploy.tools.mcp.tasks import TOOLS, Agent, run_all
+from tests.deploy.tools.mcp.test_server import COMMAND, TOKEN, http_server, new_database
 from tests.products.products import Product, environment
 from tests.server import Server
 

@@ -2,10 +2,10 @@
 
     client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Services ─▶ StorageView (RocksDB), Replica
 
-The components are wired as in `deploy.node.server`, without TLS, authentication and HTTP. RocksDB is the only lower
-layer that is not simulated; its files are in a temporary directory. It is deterministic in this use, because a storage
-view is read only from its own thread. A crash is simulated externally: the storage view is either restored from a copy
-of its files taken at the last flush, or deleted and replayed.
+The components are wired as in `deploy.server.node.server`, without TLS, authentication and HTTP. RocksDB is the only
+lower layer that is not simulated; its files are in a temporary directory. It is deterministic in this use, because a
+storage view is read only from its own thread. A crash is simulated externally: the storage view is either restored from
+a copy of its files taken at the last flush, or deleted and replayed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from unittest.mock import patch
 
 from rocksdict import Checkpoint
 
-from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
+from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter
 from frontend.evaluation.strong_reads import LocalReads
 from frontend.offload.worker_pool import WorkerPool
 from frontend.services.backend import Backend

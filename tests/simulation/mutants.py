@@ -17,7 +17,7 @@ from unittest.mock import patch
 
 import msgspec
 
-from deploy.node.journal_adapters import JournalAdapter
+from deploy.server.node.journal_adapters import JournalAdapter
 from frontend.session.state.transaction_block import TransactionBlock
 from frontend.sql.ddl.sequence_allocator import SequenceState
 from journal.adjudication.adjudicator import Adjudicator

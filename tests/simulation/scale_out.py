@@ -3,8 +3,8 @@
     SQL clients ─▶ g1 g2 ── reads ──▶ s1 s2 s3 (s4 is added) ◀── reports, copies
                      └── proposals, feed ──▶ n1 n2 n3: journal, system view, placer, retention ◀── feed ──┘
 
-The nodes are the parts of `deploy.node` themselves, without TLS, authentication, HTTP and forked workers. Limits and
-intervals are so small that a few virtual seconds have splits, merges, moves, extra replicas, garbage collection and
+The nodes are the parts of `deploy.server.node` themselves, without TLS, authentication, HTTP and forked workers. Limits
+and intervals are so small that a few virtual seconds have splits, merges, moves, extra replicas, garbage collection and
 journal truncation.
 """
 
@@ -23,14 +23,14 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from deploy.config import Config, MemberSetting
-from deploy.data.retention import Limits, Retention
-from deploy.data.view_consumer import BASE_NAME, ViewConsumer
-from deploy.node.client import Client, NoMember
-from deploy.node.context import NodeContext
-from deploy.node.gateway_sql import GatewayClient, GatewaySql
-from deploy.node.member import Member
-from deploy.node.storage_part import StoragePart
+from deploy.server.config import Config, MemberSetting
+from deploy.server.data.retention import Limits, Retention
+from deploy.server.data.view_consumer import BASE_NAME, ViewConsumer
+from deploy.server.node.client import Client, NoMember
+from deploy.server.node.context import NodeContext
+from deploy.server.node.gateway_sql import GatewayClient, GatewaySql
+from deploy.server.node.member import Member
+from deploy.server.node.storage_part import StoragePart
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.services.node_leases import LeaseLost
@@ -61,7 +61,7 @@ from tests.simulation.real_disk import RealDisks
 REGION = "north"
 
 LIMITS: dict[str, tuple[float, ...]] = {
-    "deploy.data.retention.CHECK_SECONDS": (0.5,),
+    "deploy.server.data.retention.CHECK_SECONDS": (0.5,),
     "journal.remote.feed_server.PAGE_BYTES": (1 << 10, 256 << 10),
     "journal.remote.follower.EARLY_MAX": (3, 512, 512),
     "journal.remote.follower.NARROW_TICKS": (1, 5),
@@ -85,7 +85,7 @@ LIMITS: dict[str, tuple[float, ...]] = {
     "storage.ranges.storage_node.TICK_SECONDS": (0.25,),
     "storage.ranges.storage_node.UNWANTED_SECONDS": (0.5, 2.0),
     "storage.ranges.system_view.PIECE_VERSIONS": (10, 1000),
-    "deploy.node.readiness.INTERVAL_SECONDS": (0.02, 0.5),  # the barriers of storage nodes pass several relays
+    "deploy.server.node.readiness.INTERVAL_SECONDS": (0.02, 0.5),  # the barriers of storage nodes pass several relays
 }
 """Constants of the production code, and the values from which a seed picks."""
 
@@ -124,11 +124,11 @@ FEED_COUNTS: dict[str, tuple[type, str, Callable[..., object]]] = {
 """What a run counts of the feed's shares and relays: a method, and a test of the arguments of each call."""
 
 CLOCK_READERS = (
-    "deploy.data.retention",
-    "deploy.node.client",
-    "deploy.node.gateway_sql",
-    "deploy.node.readiness",
-    "deploy.node.sql_part",
+    "deploy.server.data.retention",
+    "deploy.server.node.client",
+    "deploy.server.node.gateway_sql",
+    "deploy.server.node.readiness",
+    "deploy.server.node.sql_part",
     "frontend.session.state.commit",
     "frontend.session.state.lock_release",
     "frontend.session.state.lock_wait",

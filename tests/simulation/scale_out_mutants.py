@@ -17,8 +17,8 @@ from typing import Any
 
 import msgspec
 
-from deploy.data import retention
-from deploy.node.client import Client
+from deploy.server.data import retention
+from deploy.server.node.client import Client
 from journal.remote.client import JournalClient
 from journal.remote.commits import Commits
 from journal.remote.follower import Follower

@@ -14,7 +14,8 @@ Transactions:
 - *burst*: run several of these concurrently, so that batches hold several proposals and most of them conflict.
 
 Half of the transactions are strong: they wait as a session on this node would, using whichever read path is available
-(`deploy.node.strong_reads`). The others use the current local snapshot, so that a node without a leader still proposes.
+(`deploy.server.node.strong_reads`). The others use the current local snapshot, so that a node without a leader still
+proposes.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ import asyncio
 from collections.abc import Callable
 from random import Random
 
-from deploy.config import ConsensusSettings
-from deploy.node.strong_reads import ReplicaReads
+from deploy.server.config import ConsensusSettings
+from deploy.server.node.strong_reads import ReplicaReads
 from frontend.errors import SqlError
 from journal.errors import NodeFatal
 from journal.event import LockStrength, Outcome, Proposal, Verdict, WriteKind

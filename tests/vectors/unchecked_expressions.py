@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
-from deploy.cli.main import main
+from deploy.tools.cli.main import main
 
 
 def run() -> None:

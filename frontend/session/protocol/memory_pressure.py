@@ -1,4 +1,4 @@
-"""The choice of statements, sessions and HTTP connections to end above `memory_bytes` (`deploy.node.memory`)."""
+"""The choice of statements, sessions and HTTP connections to end above `memory_bytes` (`deploy.server.node.memory`)."""
 
 from __future__ import annotations
 

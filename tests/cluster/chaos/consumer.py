@@ -11,8 +11,8 @@ from contextlib import suppress
 from itertools import cycle, zip_longest
 from typing import Any
 
-from deploy.monitoring.status import fetch_status
-from deploy.sandbox.local_cluster import NodePlace
+from deploy.server.monitoring.status import fetch_status
+from deploy.server.sandbox.local_cluster import NodePlace
 from journal.event import Event
 from tests.checker.history import Content, Key
 from tests.cluster.chaos.judgement import PREFIXES, Decoder

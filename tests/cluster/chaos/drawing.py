@@ -11,7 +11,7 @@ from random import Random
 
 import psycopg
 
-from deploy.sandbox.local_cluster import NodePlace
+from deploy.server.sandbox.local_cluster import NodePlace
 from tests.checker.allocations import Allocations
 from tests.cluster.chaos.sessions import AsyncpgSession, Gone, PsycopgSession, Refused, Session
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import msgspec
 import psycopg
 
-from deploy.data.verify import verify_directory, verify_storage_node
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.data.verify import verify_directory, verify_storage_node
+from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.errors import BorealError
 from journal.event import Event
 from journal.log.event_log import EventLog

@@ -15,8 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 
-from deploy.admin.api import ControlError, DrainOrder, send_admin_request
-from deploy.sandbox.local_cluster import ClusterError, LocalCluster
+from deploy.server.admin.api import ControlError, DrainOrder, send_admin_request
+from deploy.server.sandbox.local_cluster import ClusterError, LocalCluster
 from storage.ranges.replica_files import RANGES_NAME
 from tests.cluster.chaos.recorder import now_us
 

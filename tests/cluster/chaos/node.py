@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from deploy.cli.main import main
+from deploy.tools.cli.main import main
 from frontend.transaction.lock_leases import GRANT
 from journal.remote import relays
 from journal.remote.channel import Channel

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Event
 from storage.ranges.range_map import RANGE_PREFIX, KeyRange
 

@@ -14,7 +14,7 @@ from random import Random
 
 import psycopg
 
-from deploy.sandbox.local_cluster import LocalCluster, NodePlace, parse_wan
+from deploy.server.sandbox.local_cluster import LocalCluster, NodePlace, parse_wan
 from tests.checker import allocations
 from tests.checker.history import Outcome
 from tests.checker.report import Report
@@ -282,7 +282,7 @@ class _Run:
         for log in sorted(cluster.directory.glob("*/log")):  # also of the nodes that have been replaced
             stopped = False
             for line in log.read_text("utf-8", "replace").splitlines():
-                if " boreal: the node stopped" in line or " deploy.sandbox.faults: " in line:
+                if " boreal: the node stopped" in line or " deploy.server.sandbox.faults: " in line:
                     stopped = "the node stopped" in line  # a starting node first logs its injected faults
                 elif (" ERROR asyncio: " in line or "Error handling request" in line) and not stopped:
                     problems.append(f"uncaught exception in {log}: {line}")

@@ -12,7 +12,7 @@ from random import Random
 import msgspec
 import pytest
 
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Event, WriteKind
 from tests.checker.history import Append, Outcome, ReadList, Transaction
 from tests.cluster.chaos import gaps, judgement

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from deploy.sandbox.local_cluster import HOST, NodePlace
+from deploy.server.sandbox.local_cluster import HOST, NodePlace
 from loadtest.postgresql import client
 
 BRANCHES, TELLERS, ACCOUNTS = 10, 100, 1000

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from deploy.config import ConfigError, load, load_settings
-from deploy.fleet.identity import found
-from deploy.fleet.state import State
+from deploy.control.fleet.identity import found
+from deploy.control.fleet.state import State
+from deploy.control.service.settings import ServiceSettings
 from deploy.hosts.inventory import CONFIGURATION, Inventory, read_inventory
 from deploy.hosts.rollout import FINGERPRINT_NAME, KEY_FILE, SOCKET_FILE, UNFINISHED_FILE, Rollout
-from deploy.service.settings import ServiceSettings
+from deploy.server.config import ConfigError, load, load_settings
 from tests.deploy.hosts.test_hosts import BARE, PACKAGE
 
 HOSTS = "".join(f'hosts.h{n} = {{ address = "10.0.0.{n}", region = "north" }}\n' for n in range(3))

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from deploy.control.service.settings import ServiceSettings
 from deploy.hosts import package
 from deploy.hosts.checks import Facts, check_host
 from deploy.hosts.package import Package
 from deploy.hosts.remote import Remote, RemoteError
-from deploy.service.settings import ServiceSettings
 
 SETTINGS = ServiceSettings(kms_key="file:/run/key", backup_target="s3://backups")
 PACKAGE = Package("0.2.0-new", "0.2.0", "3.11", "x86_64", "2.34")

@@ -16,7 +16,7 @@ from typing import Any
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, ConsoleMessage, Locator, expect, sync_playwright
 
-from deploy.cli.demo import load_shop
+from deploy.tools.cli.demo import load_shop
 from tests.server import Server
 
 WAIT_MS_MAX = 60_000

@@ -21,13 +21,13 @@ import msgspec
 import psycopg
 import pytest
 
-from deploy.cli.usage import Prices
-from deploy.config import Config
-from deploy.service.console import SESSIONS_MAX
+from deploy.control.service.console import SESSIONS_MAX
+from deploy.server.config import Config
+from deploy.tools.cli.usage import Prices
 from frontend.http.web_console import DIRECTORY
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.sigv4 import create_token
-from tests.deploy.service.aws import Service
+from tests.deploy.control.service.aws import Service
 from tests.frontend.http.sql_client import bridge, rows_of
 from tests.server import Server
 

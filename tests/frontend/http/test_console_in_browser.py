@@ -28,13 +28,13 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from deploy.cli.demo import load_shop
-from deploy.config import Config
-from deploy.monitoring.metric_history import Point
-from deploy.sandbox.local_cluster import LocalCluster
+from deploy.server.config import Config
+from deploy.server.monitoring.metric_history import Point
+from deploy.server.sandbox.local_cluster import LocalCluster
+from deploy.tools.cli.demo import load_shop
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.sigv4 import create_token
-from tests.deploy.service.aws import Service
+from tests.deploy.control.service.aws import Service
 from tests.server import Server
 from tests.soak import SOAK
 

@@ -5,7 +5,7 @@ passes from one request to the next.
 
 Method: one node with small limits. Requests have the form that `@neondatabase/serverless` sends; the driver itself runs
 in tests/products. psycopg uses the WebSocket through a bridge. Tokens, certificates and remote clients are tested in
-tests/deploy/node/test_authentication.py, and several nodes in tests/cluster/test_three_regions.py.
+tests/deploy/server/node/test_authentication.py, and several nodes in tests/cluster/test_three_regions.py.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.certificates import CA_CERTIFICATE, make_authority, make_node
+from deploy.server.certificates import CA_CERTIFICATE, make_authority, make_node
 from frontend.stream.slots import SLOTS_MAX
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.oracle import Oracle

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from deploy.cli.usage import GIGABYTE, HOURS_PER_MONTH, storage_by_database
-from deploy.node.usage_saver import UsageSaver
+from deploy.server.node.usage_saver import UsageSaver
+from deploy.tools.cli.usage import GIGABYTE, HOURS_PER_MONTH, storage_by_database
 from frontend.services import usage as module
 from frontend.services.usage import HOURS_KEPT, OTHER, ROWS_MAX, Account, Usage
 from frontend.transaction.meter import Meter

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from deploy.config import Config
-from deploy.node.server import Node
+from deploy.server.config import Config
+from deploy.server.node.server import Node
 from frontend.errors import SqlError
 from frontend.session.protocol.startup import open_session
 from frontend.wire.codec.limits import WireLimits

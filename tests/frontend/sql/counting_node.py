@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from deploy.cli import main as cli
+from deploy.tools.cli import main as cli
 from frontend.session.state import runner
 from frontend.transaction.transaction import Transaction
 

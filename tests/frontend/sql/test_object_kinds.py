@@ -17,7 +17,7 @@ _MENTION = re.compile(
     r'|(?i:(extended|create|alter)_?statistics|"(create|alter) statistics"|statistics[ _]?obj|statistic_ext\b)'
 )
 _OTHER_USES_OF_KEYWORD = {
-    "deploy/node/sql_part.py": 1,  # the name of a directory
+    "deploy/server/node/sql_part.py": 1,  # the name of a directory
     "frontend/sql/parser/commands/alter_table.py": 2,  # ALTER COLUMN … SET STATISTICS
     "frontend/sql/parser/commands/objects.py": 2,  # the list of PostgreSQL's kinds, supported or not
     "frontend/sql/parser/commands/tables.py": 1,  # the list of PostgreSQL's options for LIKE

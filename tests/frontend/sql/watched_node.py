@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from deploy.cli import main as cli
+from deploy.tools.cli import main as cli
 from frontend.services.plans import plan_service
 from frontend.sql.parser import ast, commands
 from frontend.sql.parser.statements import Parsed

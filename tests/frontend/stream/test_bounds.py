@@ -25,7 +25,7 @@ import psycopg
 import pytest
 from greenlet import getcurrent
 
-from deploy.node.server import Node
+from deploy.server.node.server import Node
 from frontend.http.streams import Stream
 from frontend.offload.watchdog import _is_evaluating
 from frontend.session.protocol.memory_pressure import end_largest
@@ -43,7 +43,7 @@ from storage.before_images import BeforeImages
 from storage.encoding import rows
 from storage.mvcc.catalog_history import CatalogHistory
 from storage.waiting import Job
-from tests.deploy.data.test_retention import connect, running
+from tests.deploy.server.data.test_retention import connect, running
 from tests.frontend.http.stream_client import Line
 from tests.frontend.http.test_webhooks import wait_for
 from tests.frontend.http.webhook_receiver import Receiver

@@ -19,7 +19,7 @@ import pytest
 from click.testing import CliRunner
 from psycopg import errors
 
-from deploy.cli.undo import undo as undo_command
+from deploy.tools.cli.undo import undo as undo_command
 from tests.server import Server
 from tests.soak import SOAK, soak
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.certificates import make_authority, make_client, make_node, peer_contexts
+from deploy.server.certificates import make_authority, make_client, make_node, peer_contexts
 from frontend.errors import SqlError
 from frontend.wire.auth.hba import Caller
 from frontend.wire.tls import TlsChannel, load_server_tls

@@ -82,7 +82,7 @@ async def forgetful(cluster: Cluster) -> int:
 
 
 def begin_with_received(disk: SimulatedDisk) -> bool:
-    """Reinitialize the event log from a received base snapshot, as `deploy.data.view_consumer` does.
+    """Reinitialize the event log from a received base snapshot, as `deploy.server.data.view_consumer` does.
 
     Return False if no base snapshot has been received.
     """

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import uvloop
 
-from deploy.node.process import tune_garbage_collection
+from deploy.server.node.process import tune_garbage_collection
 from journal.adjudication.adjudicator import Adjudicator
 from journal.callbacks import result_of
 from journal.configuration import Peer

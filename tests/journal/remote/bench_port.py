@@ -22,7 +22,7 @@ from pathlib import Path
 import msgspec
 import uvloop
 
-from deploy.node.process import tune_garbage_collection
+from deploy.server.node.process import tune_garbage_collection
 from journal.adjudication.adjudicator import Adjudicator
 from journal.configuration import Peer
 from journal.event import Event, Proposal, Verdict

@@ -13,7 +13,7 @@ const CHARTS_POLL_MS = 5000;
 const HOUR_MS = 3_600_000;
 const OUTAGE = /has no leader|is not ready|cannot accept writes|cannot be read/;
 
-// Each series is a field of `Point` in deploy/monitoring/metric_history.py.
+// Each series is a field of `Point` in deploy/server/monitoring/metric_history.py.
 const WRITES = { "Writes of all nodes": "writes" };
 const CHARTS = site.is_witness ? [["Throughput", "transactions per second", WRITES]] : [
   ["Throughput", "transactions per second", { "This node": "transactions", ...WRITES }],

@@ -3,7 +3,7 @@
 Goal: we accept what AWS's signer signs and nothing that was altered, and policies decide as AWS documents.
 
 Method: botocore signs the requests. The expected decisions come from "Policy evaluation logic" in the IAM User Guide.
-Tokens are tested against a real node in tests/deploy/node/test_iam.py.
+Tokens are tested against a real node in tests/deploy/server/node/test_iam.py.
 """
 
 from __future__ import annotations

@@ -1,0 +1,59 @@
+"""The requests of `boreal fleet`. A command reaches its host on the fleet port, with that host's fleet key."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Literal
+
+import msgspec
+
+from deploy.control.fleet.identity import host_contexts, read_host
+from deploy.control.fleet.links import Body, Result, Unavailable, call_on, open_endpoint, peer_at
+from deploy.control.fleet.state import Host, Placement
+from deploy.control.service.settings import ServiceSettings
+from journal.remote.channel import Kind
+
+
+class HostStatus(msgspec.Struct):
+    """A host, as the one that answers sees it. It is `starting` until all its members have caught up."""
+
+    host: Host
+    state: Literal["up", "starting", "full", "stopping", "silent", "lost"]
+    node_count: int
+    warnings: list[str] = []
+
+
+class FleetStatus(msgspec.Struct):
+    """The hosts, all placements including the system cluster's, and one sentence for each problem."""
+
+    hosts: list[HostStatus]
+    placements: list[Placement]
+    awake: list[str]
+    problems: list[str]
+
+
+STATUS = Kind[bool, FleetStatus]("status")
+DRAIN = Kind[tuple[str, bool], bool]("drain")
+"""Starts or stops moving all nodes off the host with this name or ADDRESS:PORT."""
+PUBLISH = Kind[bool, list[str]]("publish")
+"""Commits the changes of the host's access keys, and returns the hosts that do not have them yet."""
+
+
+def ask(directory: Path, kind: Kind[Body, Result], body: Body) -> Result:
+    """Send a request to the host that runs in a directory. Raise Unavailable or ConfigError if that fails."""
+    host = read_host(directory)
+    contexts = host_contexts(directory, ServiceSettings(data_directory=str(directory)).read_fleet_key())
+
+    async def run() -> Result:
+        endpoint = open_endpoint(contexts)
+        try:
+            return await call_on(await endpoint.connect(peer_at((host.address, host.port))), kind, body)
+        except OSError as error:
+            refusal = Unavailable(f"the service in {directory} does not answer on {host.address}:{host.port}: {error}")
+            refusal.next_step = "Start it with `boreal serve`, or run the command on another host."
+            raise refusal from error
+        finally:
+            await endpoint.close()
+
+    return asyncio.run(run())

@@ -1,0 +1,331 @@
+"""Reads and changes the control state, which the system cluster stores.
+
+    any host ──COMMIT(base version, rows)──▶ a host with a member of the system cluster ──SQL──▶ that member
+    any host ──ROWS──▶ any host whose presence shows a later version
+
+A commit succeeds only if there has been none since its base version, so decisions on all hosts are serializable.
+
+After old disk images, a copy may have changes that the system cluster has lost. They are committed again if there has
+been no other change. Otherwise the host sets its copy aside, and takes the system cluster's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import random
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from pathlib import Path
+from typing import TypeVar
+
+from pg8000.exceptions import DatabaseError, InterfaceError
+from pg8000.native import Connection
+
+from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.state import DIGEST_KEY, PAGE_ROWS, Changes, Digest, Row, State
+from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.clusters import SYSTEM
+from deploy.server.admin.api import read_control_file
+from journal import system
+from journal.errors import HistoryDiffers
+from journal.remote.channel import Kind
+
+logger = logging.getLogger(__name__)
+
+REFRESH_SECONDS_MAX = 10.0
+"""How long a host looks for a member of the system cluster that has a quorum."""
+SQL_SECONDS_MAX = 15.0
+TRANSACTION_SECONDS_MAX = 40.0
+TURN_SECONDS_MAX = 2.0
+SPREAD_SECONDS_MAX = 6.0
+"""How long a change waits for the other hosts. It exceeds the time after which a silent host is disconnected."""
+_PAUSE_SECONDS = 0.1
+
+_COMMIT = Kind[tuple[int, list[Row]], tuple[bool, int]]("commit")
+"""(base version, rows) gives (whether they were committed, the current version). Without rows it only reads."""
+_REFRESH = Kind[bool, bool]("refresh")
+_ROWS = Kind[tuple[int, str], list[Row]]("rows")
+
+_base: ContextVar[int] = ContextVar("base")
+Result = TypeVar("Result")
+
+
+class Conflict(Exception):
+    """The state has changed since a transaction read it."""
+
+
+class _Differs(Unavailable):
+    """Neither of two copies continues the other."""
+
+    def __init__(self) -> None:
+        super().__init__("two hosts have different copies of the fleet's state")
+
+
+class _NotSeeded(Exception):
+    """The system cluster has no tables yet."""
+
+
+class Control:
+    """Keeps this host's copy of the state current, and commits its changes.
+
+    Args:
+        system_data: The data directory of this host's member of the system cluster, if it has one.
+
+    Attributes:
+        on_rows: Callbacks that get the rows that have been applied to the copy.
+        is_outdated: The latest attempt to store newer rows has failed.
+        differs_from: A host whose copy contradicts this one, until the system cluster has decided; otherwise "".
+    """
+
+    def __init__(self, state: State, links: Links, tasks: Tasks, system_data: Path) -> None:
+        self.state = state
+        self.on_rows: list[Callable[[Sequence[Row]], None]] = []
+        self.is_outdated = False
+        self.differs_from = ""
+        self._links = links
+        self._tasks = tasks
+        self._system_data = system_data
+        self._sql_threads = ThreadPoolExecutor(4)
+        self._applying, self._writing = asyncio.Lock(), asyncio.Lock()
+        self._server = links.name
+        links.serve(_COMMIT, self._serve_commit)
+        links.serve(_REFRESH, self._serve_refresh)
+        links.announce(digest=state.digest.value)
+        links.serve(_ROWS, lambda cursor: state.rows_after(*cursor))
+        links.on_change.append(tasks.repeat("copy the fleet's state", self._follow))
+
+    async def refresh(self) -> None:
+        """Bring the copy up to every commit that has been acknowledged. Raise Unavailable if there is no quorum."""
+        reason = "none of its hosts has answered"
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(REFRESH_SECONDS_MAX):
+                while True:
+                    system = self.state.placements.get(SYSTEM)
+                    hosts = [node.host for node in system.nodes if node.state != "joining"] if system else []
+                    for host in sorted(filter(self._links.is_up, hosts), key=lambda each: each != self._server):
+                        try:
+                            await self._refresh_from(host)
+                        except Unavailable as error:
+                            reason = str(error)
+                        else:
+                            self._server = host
+                            return
+                    await asyncio.sleep(_PAUSE_SECONDS)
+        raise Unavailable(f"the fleet's system cluster is unavailable: {reason}")
+
+    async def transact(self, work: Callable[[], Awaitable[Result]]) -> Result:
+        """Run `work` on a current copy, and again whenever its one call of `commit` conflicts.
+
+        Raises:
+            Unavailable: The system cluster has no quorum or is too busy. The change may have been committed.
+        """
+        deadline, is_retry = time.monotonic() + TRANSACTION_SECONDS_MAX, False
+        async with self._turn():
+            while time.monotonic() < deadline:
+                if not is_retry:  # a conflict brings the copy up to date, and much sooner
+                    await self.refresh()
+                _base.set(self.state.version)
+                with contextlib.suppress(Conflict):
+                    return await work()
+                is_retry = True
+                await asyncio.sleep(random.uniform(0, _PAUSE_SECONDS))
+        raise Unavailable("too many changes are waiting for the fleet's system cluster")
+
+    @contextlib.asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Keep this host's transactions from conflicting, but let none that waits for a KMS delay the others."""
+        await self._writing.acquire()
+        with contextlib.ExitStack() as turn:
+            turn.callback(self._writing.release)
+            turn.callback(asyncio.get_running_loop().call_later(TURN_SECONDS_MAX, turn.close).cancel)
+            yield
+
+    async def commit(self, changes: Changes) -> None:
+        """Commit the changes of the function that `transact` is running, and apply them to the copy."""
+        if changes:
+            host, rows = self._server, self.state.encode(_base.get() + 1, changes)
+            rows.append(Row(rows[0].version, DIGEST_KEY, str(self.state.digest.value_with(rows))))
+            is_committed, version = await self._links.call(host, _COMMIT, (_base.get(), rows))
+            if not is_committed:
+                await self._fetch(host, version)
+                raise Conflict
+            await self._apply(rows)
+
+    async def change(self, decide: Callable[[], Changes]) -> None:
+        """Commit what `decide` returns for a current copy, unless it finds nothing to do in the present copy."""
+        if decide():
+            await self.transact(lambda: self.commit(decide()))
+
+    async def spread(self) -> list[str]:
+        """Wait until the connected hosts have put this copy's version into effect. Return the hosts that have not."""
+        version, present = self.state.version, self._links.present
+
+        def behind() -> list[str]:
+            return [name for name in self.state.hosts if name not in present or present[name].applied_version < version]
+
+        await self._links.wait_until(lambda: present.keys().isdisjoint(behind()), SPREAD_SECONDS_MAX)
+        return behind()
+
+    async def _follow(self) -> None:
+        """Copy from the newest host. If two copies differ, have both hosts ask the system cluster."""
+        present = self._links.present
+        newest = max(present.values(), key=lambda each: (each.version, each.digest not in (0, self.state.digest.value)))
+        try:
+            await self._fetch(newest.name, newest.version)
+        except _Differs:
+            self.differs_from = newest.name
+            await self.refresh()
+            await self._links.call(newest.name, _REFRESH, True)
+            raise
+        self.differs_from = ""
+
+    async def _serve_refresh(self, _: bool) -> bool:
+        await self.refresh()
+        return True
+
+    async def _refresh_from(self, host: str) -> None:
+        """Make the copy equal to that of a host which has just read the system cluster."""
+        known = self.state.version
+        _, version = await self._links.call(host, _COMMIT, (0, []))
+        with contextlib.suppress(_Differs):
+            if version >= known or host == self._links.name:
+                await self._fetch(host, version)
+                return
+        known = self.state.version
+        await self._links.call(host, _COMMIT, (0, []))
+        if await self._reconcile(await self._rows_of(host, 0), known):
+            raise Unavailable(f"host {host} has yet to copy this host's later changes")
+
+    async def _fetch(self, host: str, version: int) -> None:
+        """Copy a host's later rows. Raise _Differs if its copy does not continue this one."""
+        if version > self.state.version:
+            await self._apply(await self._rows_of(host, self.state.version + 1))
+        theirs = self._links.present.get(host)
+        if theirs and theirs.version == self.state.version and theirs.digest not in (0, self.state.digest.value):
+            raise _Differs
+
+    async def _rows_of(self, host: str, first_version: int) -> list[Row]:
+        # A row that changes meanwhile moves to the end, so the pages add up to the state as of the last one.
+        rows = page = await self._links.call(host, _ROWS, (first_version, ""))
+        while len(page) == PAGE_ROWS:
+            page = await self._links.call(host, _ROWS, (page[-1].version, page[-1].key))
+            rows = rows + page
+        return rows
+
+    async def _apply(self, rows: list[Row]) -> None:
+        async def apply() -> None:
+            async with self._applying:
+                if newer := [row for row in rows if row.version > self.state.version]:
+                    if not self.state.is_continued_by(newer):
+                        raise _Differs
+                    try:
+                        await self.state.apply(newer)
+                    finally:
+                        self.is_outdated = self.state.version < newer[-1].version
+                    self._announce(newer)
+
+        # A caller's timeout must not leave the file ahead of the memory.
+        await asyncio.shield(self._tasks.spawn(apply()))
+
+    def _announce(self, rows: list[Row]) -> None:
+        for callback in self.on_rows:
+            callback(rows)
+        self._links.announce(version=self.state.version, digest=self.state.digest.value)
+
+    async def _reconcile(self, rows: list[Row], known: int) -> list[Row]:
+        """Compare the copy with all rows of the system cluster, which were read when the copy had version `known`.
+
+        Return the rows that the system cluster lacks if the copy continues it. Replace a copy that contradicts it.
+        """
+        state, version, lacking = self.state, rows[-1].version, list[Row]()
+
+        async def reconcile() -> None:
+            async with self._applying:
+                if state.version != known or not state.has_generation_of(version):
+                    raise Unavailable("this host has learned of a later state")
+                own, newer = await state.rows_after(version + 1, "", -1), [row for row in rows if row.version > known]
+                if state.is_continued_by(newer) if newer else Digest(rows + own).value == state.digest.value:
+                    lacking.extend(own)
+                    return
+                self.is_outdated = True
+                kept = await state.set_aside(rows)
+                self.is_outdated = False
+                logger.error("%s has changes that the fleet has lost. %s", kept, HistoryDiffers.next_step)
+                self._announce(rows)
+
+        await asyncio.shield(self._tasks.spawn(reconcile()))
+        await self._apply(rows)
+        return lacking
+
+    async def _serve_commit(self, request: tuple[int, list[Row]]) -> tuple[bool, int]:
+        def run(seed: list[Row], base: int, rows: list[Row], first_version: int) -> Awaitable[tuple[bool, list[Row]]]:
+            work = self._sql_threads.submit(_run_sql, self._system_data, seed, base, rows, first_version)
+            return asyncio.wait_for(asyncio.wrap_future(work), SQL_SECONDS_MAX)
+
+        state, known, digest = self.state, self.state.version, self.state.digest.value
+        if request[1] and request[0] < known:
+            return False, known
+        try:
+            try:
+                is_committed, rows = await run([], *request, known)
+            except _NotSeeded:
+                is_committed, rows = await run(await state.rows_after(0, "", -1), *request, known)
+        except Conflict:
+            return False, state.version
+        with contextlib.suppress(_Differs):
+            if rows and all(row.body == str(digest) for row in rows if (row.version, row.key) == (known, DIGEST_KEY)):
+                await self._apply(rows)
+                return is_committed, state.version
+        known = state.version
+        _, rows = await run([], 0, [], 0)
+        if lacking := await self._reconcile(rows, known):
+            logger.warning("the system cluster has lost changes that this host knows: committing them again")
+            with contextlib.suppress(Conflict):
+                if (await run([], rows[-1].version, lacking, known))[0]:
+                    return is_committed, state.version
+            raise Unavailable("another host has changed the system cluster")
+        return is_committed, state.version
+
+
+def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], first_version: int) -> tuple[bool, list[Row]]:
+    """Commit rows if the version is `base`. Return whether it was, and all rows from `first_version` on."""
+    control = read_control_file(data)
+    if not control.pg_port:
+        raise Unavailable("its member is waiting for a quorum")
+    try:
+        with (
+            system.short_path(data / f".s.PGSQL.{control.pg_port}") as path,
+            Connection("postgres", unix_sock=path, timeout=SQL_SECONDS_MAX, ssl_context=False) as connection,
+        ):
+            connection.run("BEGIN")
+            if seed:
+                connection.run("CREATE TABLE records (version bigint, key text PRIMARY KEY, body text)")
+                connection.run("CREATE INDEX ON records (version)")
+                connection.run(f"CREATE TABLE head AS SELECT {seed[-1].version:d}::bigint AS version")
+            # All writers update this row, so only one of several with the same base can commit.
+            advance = (
+                f"UPDATE head SET version = {rows[-1].version if rows else 0:d} WHERE version = {base:d} RETURNING 1"
+            )
+            is_committed = bool(rows and connection.run(advance))
+            for row in seed + (rows if is_committed else []):
+                connection.run(
+                    "INSERT INTO records VALUES (:version, :key, :body) "
+                    "ON CONFLICT (key) DO UPDATE SET version = excluded.version, body = excluded.body",
+                    **row._asdict(),
+                )
+            later = connection.run(f"SELECT * FROM records WHERE version >= {first_version:d} ORDER BY version")
+            connection.run("COMMIT")
+            return is_committed, [Row(*each) for each in later]
+    except DatabaseError as error:
+        fields = error.args[0]
+        if fields["C"] == "42P01":
+            raise _NotSeeded from error
+        if fields["C"] == "40001" and rows:
+            raise Conflict from error
+        raise Unavailable(fields["M"]) from error
+    except InterfaceError as error:
+        raise Unavailable("its member does not respond") from error

@@ -1,0 +1,148 @@
+"""Commits what `scaling` decides for the clusters of which this host is the steward, and updates their range maps.
+
+The placement is the only memory of this work. A storage node registers itself in the range map. The steward drains it
+there when the placement says that it leaves, and removes it when the placement no longer has it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from collections.abc import Sequence
+
+from deploy.control.fleet.control import Control
+from deploy.control.fleet.links import Links
+from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.placement import Capacity
+from deploy.control.fleet.repair import Repair
+from deploy.control.fleet.scaling import SIZE_MARGIN, Conditions, Scaler, storage_count
+from deploy.control.fleet.state import Node, Placement, Row
+from deploy.control.fleet.tasks import Tasks, log_failure
+from deploy.control.service.channel import NodeLoad
+from deploy.control.service.clusters import DATA_NAME, ClusterStore
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.supervisor import Supervisor
+from deploy.server.admin.api import DrainOrder, send_admin_request
+
+logger = logging.getLogger(__name__)
+
+CHECK_SECONDS = 1.0
+
+
+class Growth:
+    """The scaling loop of one host. It makes one change at a time."""
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        control: Control,
+        links: Links,
+        tasks: Tasks,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        repair: Repair,
+        loads: Loads,
+    ) -> None:
+        self._settings = settings
+        self._control = control
+        self._state = control.state
+        self._links = links
+        self._tasks = tasks
+        self._store = store
+        self._supervisor = supervisor
+        self._repair = repair
+        self._loads = loads
+        self._grown: list[Placement] = []
+        self._scalers: dict[str, list[Scaler]] = {}
+        self._holds: dict[str, asyncio.Task[None]] = {}
+        self._find_grown(())
+        control.on_rows.append(self._find_grown)
+        tasks.repeat("scale the fleet's clusters", self._check, CHECK_SECONDS)
+
+    def _find_grown(self, _: Sequence[Row]) -> None:
+        self._grown = [each for each in self._state.placements.values() if each.extras]
+
+    async def _check(self) -> None:
+        running = filter(None, map(self._store.get, self._loads.by_host[self._links.name]))
+        earlier, self._scalers, unsettled = self._scalers, {}, set()
+        for key in {record.placement for record in running} | {each.key for each in self._grown}:
+            placement = self._state.placements.get(key)
+            if placement is None or self._repair.is_paused or (member := self._repair.steward(placement)) is None:
+                continue
+            load = self._loads.of(member)
+            if not self._is_settled(placement, load):
+                unsettled.add(member.identifier)
+            if load.is_ready:
+                slots = [slot for slot in dict.fromkeys(placement.slots) if slot.role == "full"]
+                self._scalers[key] = earlier.get(key) or [Scaler(self._settings, slot) for slot in slots]
+                try:
+                    await self._scale(placement, load)
+                    await self._update_map(key, member, load)
+                except Exception as error:  # the other clusters go on
+                    log_failure(f"scale cluster {key}", error)
+        for identifier, task in list(self._holds.items()):
+            if identifier not in unsettled or task.done():
+                self._holds.pop(identifier).cancel()
+        for identifier in unsettled - self._holds.keys():
+            self._holds[identifier] = self._tasks.spawn(self._keep_awake(identifier))
+
+    def _is_settled(self, placement: Placement, load: NodeLoad) -> bool:
+        """Check whether a cluster may sleep. It shrinks first, because a gateway needs a quorum to end its lease."""
+        for node in placement.extras:
+            is_unwanted = node.host in self._repair.lost or self._state.hosts[node.host].is_draining
+            if is_unwanted or (node.slot.role, node.state) != ("storage", "member"):
+                return False
+        if placement.extras and load.is_ready and not storage_count(self._settings, SIZE_MARGIN * load.size_bytes):
+            return False
+        return load.storage.keys() <= {node.name for node in placement.extras}
+
+    async def _keep_awake(self, identifier: str) -> None:
+        async with self._supervisor.awake(identifier):
+            await asyncio.Event().wait()
+
+    def _conditions(self) -> Conditions:
+        links, extras = self._links, [node for each in self._grown for node in each.extras]
+        return Conditions(
+            time.monotonic(),
+            Capacity.of(self._state, links, self._repair.lost),
+            {name: each.free_bytes for name, each in links.present.items() if links.is_up(name)},
+            {name: sum(load.busy for load in loads.values()) for name, loads in self._loads.by_host.items()},
+            Counter(node.host for node in extras if (node.slot.role, node.state) == ("storage", "joining")),
+            self._loads.of,
+        )
+
+    async def _scale(self, old: Placement, load: NodeLoad) -> None:
+        key, new, state, conditions = old.key, old, self._state, self._conditions()
+        for scaler in self._scalers[key]:
+            new = scaler.step(new, load, conditions)
+        if new == old:
+            return
+
+        def is_valid() -> bool:
+            return state.placements.get(key) == old and all(node.host in state.hosts for node in new.extras)
+
+        await self._control.change(lambda: {("placement", key): new} if is_valid() else {})
+        if state.placements.get(key) == new:
+            nodes = ", ".join(f"{node.slot.role} on {node.host} ({node.state})" for node in new.extras)
+            logger.info("cluster %s: scaled to %s", key, nodes or "its members alone")
+            await self._control.spread()  # a leaving gateway counts as unused only when no host sends it clients
+
+    async def _update_map(self, key: str, member: Node, load: NodeLoad) -> None:
+        def orders() -> list[DrainOrder]:
+            if (placement := self._state.placements.get(key)) is None:
+                return []
+            states = {node.name: node.state for node in placement.extras}
+            has_target = any(states.get(name) == "member" for name in load.storage)
+            return [
+                DrainOrder(name, is_gone=name not in states)
+                for name, each in load.storage.items()
+                if (name not in states and not each.is_reachable)  # one that still runs would register again
+                or (states.get(name) == "leaving" and has_target and not each.is_draining)
+            ]
+
+        if orders():
+            await self._control.refresh()  # an outdated copy could lack a node that has just been added
+            for order in orders():
+                await asyncio.to_thread(send_admin_request, self._store.directory(member.identifier) / DATA_NAME, order)

@@ -1,0 +1,304 @@
+"""The composition root of a host's part in its fleet."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import shutil
+import socket
+import time
+from collections.abc import Callable, Collection, Sequence
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
+from deploy.control.fleet.comparison import Comparison, is_ready
+from deploy.control.fleet.control import Control
+from deploy.control.fleet.growth import Growth
+from deploy.control.fleet.identity import LINK, RELAY, host_contexts, own_host
+from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
+from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.nodes import LocalNodes, adoption
+from deploy.control.fleet.port import FleetPort
+from deploy.control.fleet.registry import MEMBERS, Registry
+from deploy.control.fleet.relay import Relay
+from deploy.control.fleet.repair import Repair
+from deploy.control.fleet.set_aside import SetAside
+from deploy.control.fleet.state import Changes, Host, State
+from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.api import Calls
+from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
+from deploy.control.service.lifecycle import Lifecycle
+from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.supervisor import Destinations, Supervisor
+from deploy.server.config import ConfigError
+from journal.errors import HistoryDiffers
+from journal.remote.channel import Kind
+
+logger = logging.getLogger(__name__)
+
+PUBLISH_SECONDS = 1.0
+CATCH_UP_SECONDS_MAX = 3.0
+"""How long a host that restarts looks for revocations that it has missed before it serves clients."""
+WAKING_SECONDS = 15.0
+"""For this long, a node that wakes does not make its host `starting`, unless the host was that young itself."""
+CONNECT_SECONDS_MAX = 1.0
+"""How long it then waits for the remaining hosts, whose members may have more than its own."""
+JOIN_WARNING_SECONDS = 15.0
+_LISTED_MAX = 3
+_WARNINGS = Kind[bool, list[str]]("warnings")
+_DIFFERENCES = Kind[bool, list[str]]("differences")
+_IS_READY = Kind[bool, bool]("is ready")
+
+
+class FleetHost:
+    """Implements `deploy.control.service.server.Fleet`. The constructor raises ConfigError if the host cannot join.
+
+    Args:
+        host_count: If given, `join` also waits for this many hosts, and until the system cluster is replicated.
+    """
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        lifecycle: Lifecycle,
+        maintenance: Maintenance,
+        sockets: Sequence[socket.socket],
+        host_count: int = 0,
+    ) -> None:
+        self.on_regions: Callable[[], None] = lambda: None
+        self._regions: Collection[str] = ()
+        self._host_count = host_count
+        self._started_at = time.monotonic()
+        self._settings = settings
+        self._store = store
+        self._supervisor = supervisor
+        self._maintenance = maintenance
+        maintenance.is_in_charge = self._is_steward
+        key = settings.read_fleet_key()
+        state = self._state = State(settings.directory, key)
+        if not (state.version or settings.fleet_seeds):
+            refusal = ConfigError("this host has not joined its fleet yet, and fleet_seeds is empty")
+            refusal.next_step = (
+                "Set fleet_seeds to the ADDRESS:PORT of a host of the fleet, or run `boreal fleet init`."
+            )
+            raise refusal
+        own = self._own = own_host(settings)
+        contexts, tasks = host_contexts(settings.directory, key), Tasks()
+        self._tasks = tasks
+        shared = shared_settings(settings)
+        links = self._links = Links(Presence(own.name, (own.address, own.port), shared, state.version), contexts, tasks)
+        control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
+        self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
+        self._repair = Repair(settings, control, links, tasks, store, supervisor)
+        self._comparison = Comparison(state, links, tasks, store, supervisor)
+        self._set_aside = SetAside(state, links, tasks, store, supervisor)
+        self._registry = Registry(settings, control, links, store)
+        self.calls: Calls = self._registry
+        loads = Loads(links, tasks, supervisor)
+        Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
+        relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, contexts[1])
+        self.destinations: Destinations = relay
+        handlers = {LINK: links.endpoint.admit, RELAY: relay.serve}
+        port = FleetPort(contexts[0], handlers, self._nodes.find, supervisor, tasks)
+        for each in sockets:
+            tasks.spawn(port.accept(each))
+        links.serve(STATUS, self._status)
+        links.serve(DRAIN, self._drain)
+        links.serve(PUBLISH, self._publish_now)
+        links.serve(_WARNINGS, self._warnings)
+        links.serve(_DIFFERENCES, self._differences)
+        links.serve(_IS_READY, self._is_ready)
+        self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
+        control.on_rows.append(lambda _: self._connect())
+        self._connect()
+
+    async def join(self) -> None:
+        """Return when the fleet knows this host, and the host has what the connected hosts know."""
+        links, state, name = self._links, self._state, self._own.name
+
+        def is_current() -> bool:
+            newest = max(each.version for each in links.present.values())
+            return name in state.hosts and links.present[name].applied_version >= newest
+
+        await links.wait_until(lambda: len(links.present) >= min(len(state.hosts), 2), CATCH_UP_SECONDS_MAX)
+        await links.wait_until(lambda: links.present.keys() >= state.hosts.keys(), CONNECT_SECONDS_MAX)
+        seconds_max = CATCH_UP_SECONDS_MAX if name in state.hosts else JOIN_WARNING_SECONDS
+        while not await links.wait_until(is_current, seconds_max) and name not in state.hosts:
+            reason = "its system cluster has not answered" if len(links.present) > 1 else links.problem
+            logger.warning("waiting to join the fleet: %s", reason or "no seed has answered")
+        with contextlib.suppress(TimeoutError, Unavailable):  # it continues in the background
+            await asyncio.wait_for(self._comparison.compare(), CATCH_UP_SECONDS_MAX)
+        self._relay.caught_up.set()
+
+        def is_complete() -> bool:
+            member_count = sum(node.state == "member" for node in state.placements[SYSTEM].nodes)
+            return sum(map(links.is_up, state.hosts)) >= self._host_count and member_count >= MEMBERS
+
+        while self._host_count and not await links.wait_until(is_complete, 2 * JOIN_WARNING_SECONDS):
+            logger.warning("waiting for the other hosts, of which %d are connected", len(links.present) - 1)
+
+    def check_adoption(self, cluster: Cluster) -> None:
+        """Raise ApiError if the fleet cannot run a restored cluster in its regions."""
+        changes = adoption(cluster, self._own.name, self._settings)
+        self._registry.check_room(changes["placement", cluster.identifier].slots)
+
+    async def adopt(self, cluster: Cluster) -> None:
+        """Enter a cluster that has been restored on this host. If this raises Unavailable, the host keeps trying."""
+        self._nodes.add_unplaced(cluster.identifier)
+        await self._publish()
+
+    def leave(self) -> None:
+        """Tell the other hosts to send no more clients."""
+        self._links.announce(is_stopping=True)
+
+    async def close(self) -> None:
+        """End all connections and background work."""
+        await self._links.endpoint.close()
+        await self._tasks.close()
+        self._state.close()
+
+    def _connect(self) -> None:
+        self._links.connect_to(known_addresses(self._settings, self._state))
+        self._publish_soon()
+        if self._regions != self.calls.regions:
+            self._regions = self.calls.regions
+            self.on_regions()
+
+    def _changes(self) -> Changes:
+        known = self._state.hosts.get(self._own.name)
+        own = replace(self._own, is_draining=known is not None and known.is_draining)
+        changes = self._nodes.contributions() | self._repair.forgotten()
+        if own != known:
+            changes["host", own.name] = own
+        return changes
+
+    async def _publish(self) -> None:
+        self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
+        self._announce_failures()
+        self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
+        if self._state.version:
+            await self._control.change(self._changes)
+
+    def _announce_failures(self) -> None:
+        nodes = self._nodes
+        self._links.announce(
+            failing=nodes.failing(self._maintenance.damaged), locked=nodes.locked(), unfit=nodes.unfit()
+        )
+
+    async def _publish_now(self, _: bool) -> list[str]:
+        await self._publish()
+        return await self._control.spread()
+
+    async def _drain(self, request: tuple[str, bool]) -> bool:
+        name, is_draining = request
+
+        async def work() -> None:
+            found = [each for each in self._state.hosts.values() if name in (each.name, f"{each.address}:{each.port}")]
+            if len(found) != 1:
+                raise Unavailable(f"the fleet has {len(found) or 'no'} hosts that match {name}")
+            await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
+
+        await self._control.transact(work)
+        return True
+
+    def _is_steward(self, record: Cluster) -> bool:
+        placement = self._state.placements.get(record.placement)
+        node = self._repair.steward(placement) if placement is not None else None
+        return node is not None and node.identifier == record.identifier
+
+    async def _warnings(self, _: bool) -> list[str]:
+        locked = sorted(self._nodes.locked())
+        keys = [f"the KMS key of {len(locked)} cluster(s) is inaccessible, such as {locked[0]}"] if locked else []
+        if kept := self._set_aside.unknown():
+            keys.append(
+                f"the files of {len(kept)} removed member(s) cannot be compared with their clusters, such as "
+                f"{kept[0]}; delete them unless hosts have run from old disk images"
+            )
+        return self._maintenance.warnings + keys
+
+    async def _differences(self, _: bool) -> list[str]:
+        found = [f"{each} has changes that the fleet has lost" for each in self._state.all_set_aside()]
+        if kept := self._set_aside.differing():
+            found.append(f"{len(kept)} member(s) have commits that their clusters lack, such as {kept[0]}")
+        if self._control.differs_from:
+            found.append(f"its copy of the fleet's state differs from that of host {self._control.differs_from}")
+        return [f"host {self._own.name}: {each}. {HistoryDiffers.next_step}" for each in found]
+
+    async def _is_ready(self, _: bool) -> bool:
+        """Check whether all nodes on this host have caught up, and those that should run have a quorum."""
+        if not await self._comparison.is_current():
+            return False
+        self._announce_failures()  # a member that was behind may have failed just now
+        for identifier, since in self._nodes.held.items():
+            if since > max(self._started_at + WAKING_SECONDS, time.monotonic() - WAKING_SECONDS):
+                continue  # on a busy host, some cluster is always waking
+            if identifier in self._supervisor.locked:
+                continue
+            if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:
+                return False
+        return True
+
+    async def _host_status(self, host: Host, problems: list[str]) -> HostStatus:
+        status = HostStatus(host, "up", self._state.node_counts[host.name])
+        try:
+            has_caught_up = await self._links.call(host.name, _IS_READY, True)
+            status.warnings = await self._links.call(host.name, _WARNINGS, True)
+            problems += await self._links.call(host.name, _DIFFERENCES, True)
+        except Unavailable:
+            has_caught_up = False
+        if (presence := self._links.present.get(host.name)) is None:
+            status.state = "lost" if host.name in self._repair.lost else "silent"
+        elif presence.is_stopping or not has_caught_up:
+            status.state = "stopping" if presence.is_stopping else "starting"
+        elif not presence.has_space or status.node_count >= host.nodes_max:
+            status.state = "full"
+        return status
+
+    async def _status(self, _: bool) -> FleetStatus:
+        state, links, problems = self._state, self._links, []
+        try:
+            await self._control.refresh()
+        except Unavailable as error:
+            problems.append(str(error))
+        ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
+        hosts = await asyncio.gather(*[self._host_status(each, problems) for each in ordered])
+        problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
+        # Any tenant can revoke its key, which must not keep the fleet from being upgraded.
+        locked = {key for presence in links.present.values() for key in presence.locked}
+        for name, presence in links.present.items():
+            if presence.is_outdated:
+                problems.append(f"host {name} takes no clients, because it cannot store changes; its log says why")
+            if failing := sorted(presence.failing - locked):
+                problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
+        if self._repair.is_paused:
+            problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
+        degraded, moving, outdated = [], [], []
+        releases = {host.release for host in ordered}
+        for key, placement in state.placements.items():
+            if key != SYSTEM and (key in locked or not state.clusters[key].takes_clients):
+                continue
+            if sum(node.state == "member" and links.can_run(node.host, placement) for node in placement.nodes) < len(
+                placement.slots
+            ):
+                degraded.append(key)
+            elif any(node.state != "member" for node in placement.nodes) or any(
+                state.hosts[node.host].is_draining for node in placement.all_nodes
+            ):
+                moving.append(key)
+            elif len(releases) == 1 and placement.release not in ("", *releases):
+                outdated.append(key)  # the next upgrade must wait, or the cluster would skip a release
+        for keys, what in (
+            (degraded, "fewer than three members are up"),
+            (moving, "members have yet to move"),
+            (outdated, "the new release has yet to run"),
+        ):
+            if keys:
+                more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
+                problems.append(f"{what} in cluster {', '.join(keys[:_LISTED_MAX])}{more}")
+        awake = sorted({key for presence in links.present.values() for key in presence.demanded})
+        return FleetStatus(hosts, list(state.placements.values()), awake, problems)

@@ -1,0 +1,110 @@
+"""What makes a directory a host of a fleet: the fleet's key, the host's name, and the first state of a new fleet."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import secrets
+import ssl
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import msgspec
+
+from deploy import VERSION
+from deploy.control.fleet.state import DIGEST_KEY, GENERATION_SHIFT, Changes, Host, Node, Placement, Slot, State
+from deploy.control.service.clusters import SYSTEM
+from deploy.control.service.settings import ServiceSettings
+from deploy.server.certificates import derive_secret, issue_derived, peer_contexts
+from deploy.server.config import ConfigError
+from frontend.wire.auth.access_keys import AccessKeys
+from journal.durable_files import fsync_directory, replace_file
+
+HOST_FILE_NAME = "host.json"
+LINK, RELAY = "host", "relay"
+"""The TLS server names under which a host itself is reached on its fleet port."""
+
+
+def own_host(settings: ServiceSettings) -> Host:
+    """Return this host's record, and give it a name if it has none. Raise ConfigError if it has moved."""
+    file = settings.directory / HOST_FILE_NAME
+    earlier = read_host(settings.directory) if file.exists() else None
+    host = Host(
+        name=earlier.name if earlier is not None else f"h-{secrets.token_hex(5)}",
+        region=settings.region,
+        zone=settings.availability_zone or f"{settings.fleet_host}:{settings.fleet_port}",
+        address=settings.fleet_host,
+        port=settings.fleet_port,
+        release=_release(),
+        nodes_max=settings.clusters_max,
+        region_sets=settings.region_sets,
+    )
+    if earlier is None:
+        replace_file(file, msgspec.json.encode(host))
+    elif (earlier.region, earlier.address, earlier.port) != (host.region, host.address, host.port):
+        refusal = ConfigError(
+            f"this directory belongs to the host {earlier.address}:{earlier.port} in {earlier.region}"
+        )
+        refusal.next_step = "Restore region, fleet_host and fleet_port, or join as a new host with an empty directory."
+        raise refusal
+    return host
+
+
+def _release() -> str:
+    """Return the name of this build: that of its package (`boreal hosts`), or the version and a hash of the sources."""
+    if (about := Path(sys.prefix, "package.json")).exists():
+        return str(msgspec.json.decode(about.read_bytes())["name"])
+    digest = hashlib.sha256()
+    for folder in ("journal", "storage", "frontend", "deploy"):
+        for file in sorted((Path(__file__).parents[3] / folder).rglob("*.py")):
+            digest.update(file.read_bytes())
+    return f"{VERSION}-{digest.hexdigest()[:8]}"
+
+
+def read_host(directory: Path) -> Host:
+    """Return the name, region and address of the host in a directory. Raise ConfigError if there is none."""
+    try:
+        return msgspec.json.decode((directory / HOST_FILE_NAME).read_bytes(), type=Host)
+    except (OSError, ValueError) as error:
+        refusal = ConfigError(f"{directory} is not the directory of a fleet's host: {error}")
+        refusal.next_step = "Name the directory of `boreal serve` with --data."
+        raise refusal from error
+
+
+def host_contexts(directory: Path, fleet_key: bytes) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """Return the (server, client) contexts for mutual TLS between hosts. No node's certificate is valid for them."""
+    with tempfile.NamedTemporaryFile("w", dir=directory) as file:
+        authority, identity = issue_derived(derive_secret(fleet_key, "hosts"), [LINK, RELAY])
+        file.write(identity + authority)
+        file.flush()
+        return peer_contexts(file.name, file.name, file.name)
+
+
+async def found(settings: ServiceSettings) -> None:
+    """Make this host the only member of a new system cluster, which starts from the host's copy of the state.
+
+    That creates a fleet, or recovers one whose system cluster is lost. The caller must hold the directory's lock.
+    """
+    # A new key gets its name last, so that an interrupted creation can be repeated.
+    is_new, pending = not settings.fleet_key_file.exists(), settings.fleet_key_file.with_suffix(".pending")
+    if is_new and not pending.exists():
+        if (settings.directory / HOST_FILE_NAME).exists():
+            raise ConfigError(f"this host already belongs to a fleet: copy {settings.fleet_key_file} from another one")
+        replace_file(pending, secrets.token_hex(32).encode() + b"\n")
+    fleet_key = bytes.fromhex(pending.read_text()) if is_new else settings.read_fleet_key()
+    if not (keys := AccessKeys(settings.access_keys_file)).all():
+        keys.create("admin")
+    host, slot = own_host(settings), Slot("", "full", SYSTEM)
+    with contextlib.closing(State(settings.directory, fleet_key)) as state:
+        generation = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1)
+        system = Placement(f"{SYSTEM}{generation}", (slot,) * 3, (Node(1, host.name, slot, is_founder=True),), 1)
+        changes: Changes = {("host", host.name): host, ("placement", SYSTEM): system}
+        changes |= {("key", key.id): key for key in keys.all() if key.id not in state.keys}
+        version = generation << GENERATION_SHIFT
+        kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1) if row.key != DIGEST_KEY]
+        await state.apply(kept + state.encode(version, changes))
+    if is_new:
+        pending.rename(settings.fleet_key_file)
+        fsync_directory(settings.directory)

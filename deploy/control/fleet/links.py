@@ -1,0 +1,253 @@
+"""The standing connections between all hosts, on which each tells the others its `Presence` whenever that changes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Awaitable, Callable, Collection
+from typing import Any, TypeVar
+
+import msgspec
+
+from deploy.control.fleet.identity import LINK
+from deploy.control.fleet.state import Placement, State
+from deploy.control.fleet.tasks import EXPECTED, Tasks
+from deploy.control.service.settings import ServiceSettings
+from journal.configuration import Peer
+from journal.errors import BorealError
+from journal.remote.channel import Channel, Endpoint, Kind, Reply
+from journal.runtime.host import real_environment
+
+logger = logging.getLogger(__name__)
+
+REDIAL_SECONDS = 0.5
+CALL_SECONDS_MAX = 30.0
+FREE_BYTES_MIN = 256 << 20
+
+Body = TypeVar("Body")
+Result = TypeVar("Result")
+Address = tuple[str, int]
+
+
+class Unavailable(BorealError):
+    """Another host of the fleet, or its system cluster, cannot carry out a request at present."""
+
+    sqlstate = "57P03"
+    next_step = "Check the hosts with `boreal fleet status`."
+
+
+class Presence(msgspec.Struct, frozen=True):
+    """What a host tells the others. It is forgotten when the connection ends, so a lost host holds nothing.
+
+    Attributes:
+        shared_settings: The settings that must be the same on all hosts.
+        version, applied_version: That of its copy of the state, and that which its records and access keys reflect.
+        demanded: The placements whose nodes must all run, because one on this host has demand.
+        failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
+        unfit: (placement, number) of the failing members whose files the other members reject for good.
+        digest: That of its copy of the state at `version`, or 0 if unknown.
+        locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
+        is_outdated: It cannot store the state or the access keys, so its nodes would miss revocations.
+        hears: The hosts that it is connected to.
+        free_bytes: Its free disk space, rounded down to a power of two so that it rarely changes.
+    """
+
+    name: str
+    address: Address
+    shared_settings: str
+    version: int = 0
+    applied_version: int = 0
+    demanded: frozenset[str] = frozenset()
+    hears: frozenset[str] = frozenset()
+    free_bytes: int = FREE_BYTES_MIN
+    is_stopping: bool = False
+    failing: frozenset[str] = frozenset()
+    locked: frozenset[str] = frozenset()
+    is_outdated: bool = False
+    unfit: frozenset[tuple[str, int]] = frozenset()
+    digest: int = 0
+
+    @property
+    def has_space(self) -> bool:
+        """Check whether the host's disk has room for new nodes."""
+        return self.free_bytes >= FREE_BYTES_MIN
+
+
+_PRESENCE = Kind[Presence, None]("presence")
+
+
+class Links:
+    """This host's connections. Every host has the same name in TLS, because all have the fleet's key.
+
+    Attributes:
+        present: The presence of each host that is connected, and of this one.
+        on_change: Callbacks for changes of `present`.
+        problem: Why the latest attempt to connect failed.
+    """
+
+    def __init__(self, own: Presence, contexts: tuple[ssl.SSLContext, ssl.SSLContext], tasks: Tasks) -> None:
+        self.name = own.name
+        self.present = {own.name: own}
+        self.on_change: list[Callable[[], None]] = []
+        self.problem = ""
+        self.endpoint = open_endpoint(contexts)
+        self.endpoint.serve(_PRESENCE, self._on_presence)
+        self._tasks = tasks
+        self._names: dict[Channel, str] = {}
+        self._dialers: dict[Address, asyncio.Task[None]] = {}
+        self._handlers: dict[str, Callable[[Any], Awaitable[Any]]] = {}
+        self._changed = asyncio.Event()
+
+    def is_up(self, name: str) -> bool:
+        """Check whether a host is connected and is not stopping."""
+        return name in self.present and not self.present[name].is_stopping
+
+    def can_run(self, name: str, placement: Placement) -> bool:
+        """Check whether a host is up, and its member of a placement is not known to fail."""
+        return self.is_up(name) and placement.key not in self.present[name].failing
+
+    def announce(self, **fields: Any) -> None:
+        """Change this host's presence."""
+        own = msgspec.structs.replace(self.present[self.name], **fields)
+        if own != self.present[self.name]:
+            self.present[self.name] = own
+            for channel in self._names:
+                channel.send(_PRESENCE, own)
+            self._notify()
+
+    async def wait_until(self, condition: Callable[[], object], seconds_max: float) -> bool:
+        """Wait for a condition on `present`, and return whether it became true in time."""
+        try:
+            async with asyncio.timeout(seconds_max):
+                while not condition():
+                    await self._changed.wait()
+        except TimeoutError:
+            return False
+        return True
+
+    def connect_to(self, addresses: Collection[Address]) -> None:
+        """Keep connections to these addresses from now on."""
+        for address in self._dialers.keys() - addresses:
+            self._dialers.pop(address).cancel()
+        for address in addresses:
+            if address not in self._dialers:
+                self._dialers[address] = self._tasks.spawn(self._dial(address))
+
+    def serve(self, kind: Kind[Body, Result], handler: Callable[[Body], Awaitable[Result]]) -> None:
+        """Register the handler of a request. The caller gets its expected errors as `Unavailable`."""
+
+        async def answer(body: Body, reply: Reply) -> None:
+            try:
+                reply(("", await handler(body)))
+            except EXPECTED as error:
+                reply((str(error) or repr(error), None))
+
+        def start(_: Channel, body: Body, reply: Reply) -> None:
+            self._tasks.spawn(answer(body, reply))
+
+        self._handlers[kind.name] = handler
+        self.endpoint.serve(kind, start)
+
+    async def call(self, name: str, kind: Kind[Body, Result], body: Body) -> Result:
+        """Send a request to a host, which may be this one. Raise Unavailable if it fails."""
+        if name == self.name:
+            try:
+                result: Result = await self._handlers[kind.name](body)
+            except EXPECTED as error:
+                raise Unavailable(str(error) or repr(error)) from error
+            return result
+        if (channel := self._channel_to(name)) is None:
+            raise Unavailable(f"host {name} is not connected")
+        return await call_on(channel, kind, body)
+
+    def broadcast(self, kind: Kind[Body, None], body: Body) -> None:
+        """Send a message to the other hosts that are connected."""
+        for channel in {name: channel for channel, name in self._names.items()}.values():
+            channel.send(kind, body)
+
+    def _channel_to(self, name: str) -> Channel | None:
+        """Return the newest connection to a host. An older one may lead to a process that has died."""
+        return next((channel for channel, each in reversed(self._names.items()) if each == name), None)
+
+    async def _dial(self, address: Address) -> None:
+        channel = None
+        while True:
+            if (channel is None or channel.is_closed) and all(
+                each.address != address for each in self.present.values()
+            ):
+                try:
+                    channel = await self.endpoint.connect(peer_at(address))
+                    channel.send(_PRESENCE, self.present[self.name])
+                except ssl.SSLCertVerificationError:
+                    self.problem = f"{address[0]}:{address[1]} has another fleet.key"
+                except OSError as error:
+                    self.problem = f"{address[0]}:{address[1]}: {error or 'no answer'}"
+            await asyncio.sleep(REDIAL_SECONDS)
+
+    def _on_presence(self, channel: Channel, presence: Presence, _: Reply) -> None:
+        own = self.present[self.name]
+        if presence.name == own.name:
+            return  # a seed is another address of this host
+        if channel not in self._names:
+            channel.send(_PRESENCE, own)
+            if presence.shared_settings != own.shared_settings:
+                self.problem = f"host {presence.name} has {presence.shared_settings}, not {own.shared_settings}"
+                channel.flush()
+                channel.close()
+                return
+            self._names[channel] = presence.name
+            channel.on_closed.append(self._on_closed)
+        self.present[presence.name] = presence
+        self._hosts_changed()
+
+    def _on_closed(self, channel: Channel) -> None:
+        name = self._names.pop(channel)
+        if name not in self._names.values():
+            logger.info("lost the connection to host %s", name)
+            del self.present[name]
+            self._hosts_changed()
+
+    def _hosts_changed(self) -> None:
+        self.announce(hears=frozenset(self.present))
+        self._notify()
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+        for callback in self.on_change:
+            callback()
+
+
+def shared_settings(settings: ServiceSettings) -> str:
+    """Return `Presence.shared_settings`."""
+    return f"domain {settings.domain} and profile {settings.profile}"
+
+
+def known_addresses(settings: ServiceSettings, state: State) -> set[Address]:
+    """Return the addresses of the seeds and of all hosts."""
+    seeds = [seed.rpartition(":") for seed in settings.fleet_seeds]
+    addresses = {(address.strip("[]"), int(port)) for address, _, port in seeds}
+    return addresses | {(host.address, host.port) for host in state.hosts.values()}
+
+
+def open_endpoint(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> Endpoint:
+    """Return the end of a host's channels, or of those of a command that has the fleet's key."""
+    return Endpoint(real_environment(), "fleet", LINK, "", *contexts)
+
+
+def peer_at(address: Address) -> Peer:
+    """Return how an `Endpoint` reaches the host at an address."""
+    return Peer(LINK, f"{LINK}@{address[0]}", address[1])
+
+
+async def call_on(channel: Channel, kind: Kind[Body, Result], body: Body) -> Result:
+    """Send a request that `Links.serve` answers. Raise Unavailable if it fails."""
+    try:
+        async with asyncio.timeout(CALL_SECONDS_MAX):
+            error, encoded = await channel.call(Kind[Any, tuple[str, msgspec.Raw]](kind.name), body)
+    except OSError as failure:
+        raise Unavailable(f"a host did not answer the request {kind.name!r}") from failure
+    if (result := kind.decode_reply(encoded)) is None:
+        raise Unavailable(error)
+    return result

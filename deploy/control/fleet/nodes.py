@@ -1,0 +1,349 @@
+"""Keeps this host's records and access keys equal to its share of the control state.
+
+Logins and waking read only these files, so they work while the system cluster has no quorum.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.control import Control
+from deploy.control.fleet.links import Links
+from deploy.control.fleet.placement import new_placement, with_node
+from deploy.control.fleet.registry import MEMBERS
+from deploy.control.fleet.state import Changes, Host, Node, Placement, Row, Slot
+from deploy.control.fleet.tasks import EXPECTED, Tasks
+from deploy.control.service.clusters import (
+    DATA_NAME,
+    SYSTEM,
+    Cluster,
+    ClusterStore,
+    Membership,
+    cluster_of,
+    new_identifier,
+)
+from deploy.control.service.lifecycle import Lifecycle
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.streams import StreamReport
+from deploy.control.service.supervisor import Supervisor
+from deploy.control.service.wake_file import DIFFERS_NAME
+from deploy.server.certificates import derive_secret, issue_derived
+from deploy.server.config import MemberSetting
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
+from journal.remote.channel import Kind
+
+logger = logging.getLogger(__name__)
+
+ADOPTIONS_MAX = 50
+"""How many clusters of a service that joins are entered in one transaction."""
+KEYS_SECONDS_MAX = 5.0
+"""How long storing the access keys may take before the host stops taking clients."""
+
+RETIRED_SECONDS_MAX = 20.0
+RETIRE = Kind[tuple[str, int], bool]("retire")
+"""Drains and stops the node with this identifier and number, so that its removal from Raft fails no transaction."""
+
+
+def member_setting(placement: Placement, node: Node, host: Host) -> MemberSetting:
+    """Return a node's name and address."""
+    address = f"{placement.journal}-{node.number}@{host.address}"
+    return MemberSetting(node.name, address, host.port, node.slot.role == "witness")
+
+
+def adoption(record: Cluster, host: str, settings: ServiceSettings) -> Changes:
+    """Return the records that make a host's single node the founder of a replicated cluster."""
+    key = record.identifier
+    regions = {key: record.region} | {new_identifier(): region for region in record.peer_regions}
+    slots = [Slot(region, "full", name) for name, region in regions.items()]
+    if record.witness_region:
+        slots.append(Slot(record.witness_region, "witness", key))
+    placement = new_placement(slots * MEMBERS if len(slots) == 1 else slots, settings)
+    changes: Changes = {("placement", key): with_node(placement, host, slots[0], is_founder=True)}
+    for name, region in regions.items():
+        peers = tuple(sorted(regions.keys() - {name}))
+        changes["cluster", name] = replace(
+            record, identifier=name, region=region, placement=key, peers=peers, peer_regions=()
+        )
+    return changes
+
+
+class LocalNodes:
+    """The nodes on this host: their records, and the holds that other hosts have on them."""
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        control: Control,
+        links: Links,
+        tasks: Tasks,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        lifecycle: Lifecycle,
+    ) -> None:
+        self.held: dict[str, float] = {}  # since when, on the monotonic clock
+        self.has_outdated_keys = False  # the latest attempt to store them has failed or is overdue
+        self._settings = settings
+        self._fleet_key = settings.read_fleet_key()
+        self._state = control.state
+        self._links = links
+        self._tasks = tasks
+        self._store = store
+        self._supervisor = supervisor
+        self._lifecycle = lifecycle
+        self._keys = AccessKeys(settings.access_keys_file)
+        self._identifiers: dict[str, set[str]] = {}  # by placement
+        for record in store.all():
+            self._identifiers.setdefault(record.placement, set()).add(record.identifier)
+        unplaced = self._identifiers.get("", set())
+        self._stale = {*self._state.placements, *self._identifiers, *(unplaced & self._state.deleted)} - {""}
+        self._are_keys_stale = True
+        self._unapplied: set[str] = set()
+        self._draining: set[str] = set()  # identifiers
+        self._wake = tasks.repeat("update this host's clusters", self._apply)
+        control.on_rows.append(self._on_rows)
+        links.on_change.append(self._hold)
+        links.serve(RETIRE, self._retire)
+        supervisor.on_demand = self._announce_demand
+        self._announce_demand()  # the supervisor may already have restarted the nodes that were killed
+        lifecycle.streams.save = lambda sender, report: control.change(lambda: self._reported(sender, report))
+
+    def find(self, server_name: str) -> str | None:
+        """Return the identifier of the node that other nodes reach under a TLS server name."""
+        journal = server_name.rpartition("-")[0]
+        for identifier in self._identifiers.get(journal, (SYSTEM,)):
+            record = self._store.get(identifier)
+            if record and record.membership and record.membership.own.host.startswith(f"{server_name}@"):
+                return identifier
+        return None
+
+    def failing(self, damaged: set[str]) -> frozenset[str]:
+        """Return `Presence.failing`, given the identifiers of the nodes whose files are damaged."""
+        records = filter(None, map(self._store.get, self._supervisor.failing | damaged))
+        members = [each for each in records if each.membership is not None and each.membership.is_member]
+        return frozenset(self._unapplied.union(each.placement for each in members))
+
+    def unfit(self) -> frozenset[tuple[str, int]]:
+        """Return `Presence.unfit`."""
+        records = filter(None, map(self._store.get, self._supervisor.unfit))
+        return frozenset((each.placement, each.membership.number) for each in records if each.membership is not None)
+
+    def locked(self) -> frozenset[str]:
+        """Return `Presence.locked`."""
+        return frozenset(record.placement for record in filter(None, map(self._store.get, self._supervisor.locked)))
+
+    def add_unplaced(self, identifier: str) -> None:
+        """Include a new local cluster in `contributions`."""
+        self._identifiers.setdefault("", set()).add(identifier)
+
+    def contributions(self) -> Changes:
+        """Return what only this host knows: changed access keys, and clusters from before it joined or from backups."""
+        state, region = self._state, self._settings.region
+        changes: Changes = {
+            ("key", key.id): key
+            for key in self._keys.all()
+            if key.id not in state.keys or (key.revoked_at is not None and state.keys[key.id].revoked_at is None)
+        }
+        unplaced = self._identifiers.get("", set()).difference(state.clusters).difference(state.deleted)
+        records = [each for each in map(self._store.get, unplaced) if each and each.status in ("ACTIVE", "FAILED")]
+        for record in records[:ADOPTIONS_MAX]:
+            # Only a restored cluster has a region already. Like a copy, it takes no clients until it is replicated.
+            status = "CREATING" if record.region else record.status
+            changes |= adoption(replace(record, region=region, status=status), self._links.name, self._settings)
+        return changes
+
+    async def _retire(self, request: tuple[str, int]) -> bool:
+        record = self._store.get(request[0])
+        if record is not None and record.membership is not None and record.membership.number == request[1]:
+            await self._supervisor.remove(record.identifier)
+            self._tasks.spawn(self._revive(record))
+        return True
+
+    async def _revive(self, record: Cluster) -> None:
+        """Let a retired member run again if it has not been removed, because the others may need its vote."""
+        await asyncio.sleep(RETIRED_SECONDS_MAX)
+        async with self._store.lock(record.identifier):
+            if self._store.get(record.identifier) is record:
+                await self._store.save(replace(record))
+        self._hold()
+
+    def _group(self, key: str) -> list[Cluster]:
+        """Return the clusters that share the journal of a placement."""
+        clusters = self._state.clusters
+        return [clusters[each] for each in (key, *clusters[key].peers)] if key in clusters else []
+
+    def _reported(self, sender: Cluster, report: StreamReport) -> Changes:
+        return {
+            ("cluster", each.identifier): replace(each, streams=streams)
+            for each in self._group(sender.placement)
+            if (streams := report.apply(each.streams)) != each.streams
+        }
+
+    def _announce_demand(self) -> None:
+        records = filter(None, map(self._store.get, self._supervisor.demanded))
+        self._links.announce(demanded=frozenset(record.placement for record in records) - {"", SYSTEM})
+
+    def _hold(self) -> None:
+        demanded = {SYSTEM}.union(*(presence.demanded for presence in self._links.present.values()))
+        now = time.monotonic()
+        self.held = {each: self.held.get(each, now) for key in demanded for each in self._identifiers.get(key, ())}
+        self._supervisor.hold(frozenset(self.held))
+
+    def _on_rows(self, rows: Sequence[Row]) -> None:
+        for row in rows:
+            table, _, name = row.key.partition("/")
+            if table == "placement":
+                self._stale.add(name)
+            elif table == "cluster" and name in self._state.clusters and self._state.clusters[name].placement:
+                self._stale.add(self._state.clusters[name].placement)
+            self._are_keys_stale |= table == "key"
+        self._wake()
+
+    async def _apply(self) -> None:
+        version = self._state.version
+        failure: Exception | None = None
+        if self._are_keys_stale:
+            self._are_keys_stale = False
+            overdue = asyncio.get_running_loop().call_later(KEYS_SECONDS_MAX, setattr, self, "has_outdated_keys", True)
+            try:
+                await asyncio.to_thread(AccessKeys(self._keys.path).merge, list(self._state.keys.values()))
+            except EXPECTED as error:
+                self._are_keys_stale, failure = True, error
+            finally:
+                overdue.cancel()
+            self.has_outdated_keys = failure is not None
+        for key in sorted(self._stale, key=lambda each: each != SYSTEM):
+            self._stale.remove(key)
+            try:
+                await self._apply_placement(key)
+                self._unapplied.discard(key)
+            except Exception as error:  # on a full disk, a later deletion makes room
+                self._stale.add(key)
+                self._unapplied.add(key)
+                failure = error
+                for old in filter(None, map(self._store.get, self._identifiers.get(key, ()))):
+                    if old.policy != self._state.clusters.get(cluster_of(old.identifier), old).policy:
+                        self._drain(key, old.identifier)  # it must not admit clients under the old one
+            self._hold()
+        if not self._are_keys_stale:
+            self._links.announce(applied_version=version)
+        if failure is not None:
+            raise failure
+
+    async def _apply_placement(self, key: str) -> None:
+        state, store = self._state, self._store
+        if (placement := state.placements.get(key)) is None and key not in state.deleted:
+            logger.error("the fleet does not know cluster %s, whose files are kept in %s", key, store.directory(key))
+            return
+        nodes = [node for node in placement.all_nodes if node.host == self._links.name] if placement else []
+        wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
+        present = self._identifiers.setdefault(key, set())
+        if placement is None and store.get(key) is not None:  # the host may have stopped before it saved the adoption
+            present.add(key)
+        for identifier in list(present):
+            old, new = store.get(identifier), wanted.get(identifier)
+            if old is not None and (new is None or _address(old) != _address(new)):
+                if placement is not None and _is_unknown(old, placement):
+                    raise FileExistsError(
+                        f"the recovered fleet does not know the member in {store.directory(identifier)}"
+                    )
+                if self._supervisor.is_awake(identifier):
+                    self._drain(key, identifier)
+                    wanted.pop(identifier, None)
+                    continue
+                async with store.lock(identifier):
+                    await self._lifecycle.discard(identifier, keeps_files=self._may_have_more(old, placement))
+                present.remove(identifier)
+        for record in wanted.values():
+            async with store.lock(record.identifier):
+                await self._save(record)
+            present.add(record.identifier)
+        if not present:
+            del self._identifiers[key]
+
+    def _may_have_more(self, old: Cluster, placement: Placement | None) -> bool:
+        """Check whether a removed node may have commits that its cluster lacks."""
+        directory = self._store.directory(old.identifier)
+        if (directory / DIFFERS_NAME).exists():
+            return True
+        # No client has used a copy that has failed, and `State` keeps what a member of the system cluster knew.
+        is_needed = placement is not None and bool(placement.nodes) and placement.key != SYSTEM
+        return is_needed and (old.membership is None or old.membership.is_member) and (directory / DATA_NAME).exists()
+
+    def _drain(self, key: str, identifier: str) -> None:
+        """Stop a node, and apply its placement again. Its tenant can make that slow, so no revocation waits for it."""
+
+        async def drain() -> None:
+            try:
+                await self._supervisor.remove(identifier)
+            finally:
+                self._draining.remove(identifier)
+                self._stale.add(key)
+                self._wake()
+
+        if identifier not in self._draining:
+            self._draining.add(identifier)
+            self._tasks.spawn(drain())
+
+    async def _save(self, new: Cluster) -> None:
+        old, membership = self._store.get(new.identifier), new.membership
+        assert membership is not None
+        if old is not None and old.membership is not None:
+            credentials = old.membership.credentials
+        else:
+            names = [membership.own.name, membership.own.host.partition("@")[0]]
+            credentials = issue_derived(derive_secret(self._fleet_key, f"journal {membership.journal}"), names)
+        new = replace(new, membership=replace(membership, credentials=credentials))
+        if old is not None and new.status == "CREATING":  # this host makes the copy, and knows first how it ended
+            new = replace(new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since)
+        if new == old:
+            return
+        is_single = old is not None and old.membership is None
+        if is_single and not membership.is_founder:
+            raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
+        await self._store.save(new)
+        # A founder adds members one at a time, so one that learns of two together may be an old disk image.
+        was_alone = old is not None and old.membership is not None and len(old.membership.members) == 1
+        if is_single or (was_alone and membership.is_founder and len(membership.members) > 2):
+            await self._supervisor.restart(new.identifier)  # it runs as a single node
+        self._lifecycle.follow(old, new)
+
+    def _record(self, placement: Placement, node: Node) -> Cluster:
+        """Return a node's record without its credentials."""
+        hosts, cluster = self._state.hosts, Cluster(identifier=SYSTEM, account=DEFAULT_ACCOUNT, placement=SYSTEM)
+        if placement.key != SYSTEM:
+            cluster = self._state.clusters[node.slot.cluster]
+        # A member that starts with an empty log takes this list for the voters, so it must not contain learners.
+        voters = [each for each in placement.nodes if each.state == "member" or each.is_founder]
+        membership = Membership(
+            placement.journal,
+            node.number,
+            node.slot.role,
+            node.is_founder,
+            member_setting(placement, node, hosts[node.host]),
+            tuple([member_setting(placement, each, hosts[each.host]) for each in voters]),
+            conflict_window_seconds=placement.conflict_window_seconds,
+        )
+        # The node in charge of jobs delivers the streams of all regions.
+        group = self._group(placement.key) if node.slot.role in ("full", "gateway") else []
+        cluster = replace(
+            cluster,
+            streams=tuple([stream for each in group for stream in each.stream_orders.streams]),
+            last_stream_number=max((each.last_stream_number for each in group), default=0),
+        )
+        status = cluster.status if node.is_founder and cluster.status in ("CREATING", "FAILED") else "ACTIVE"
+        return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())
+
+
+def _is_unknown(record: Cluster, placement: Placement) -> bool:
+    """Check whether a member was added after this state of its placement, so that it may have the only current data."""
+    own = record.membership
+    return own is not None and own.is_member and own.journal == placement.journal and own.number > placement.last_number
+
+
+def _address(record: Cluster) -> MemberSetting | None:
+    return record.membership.own if record.membership is not None else None

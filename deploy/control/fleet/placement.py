@@ -1,0 +1,103 @@
+"""Chooses the hosts of a journal's members. These functions do no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.links import Links
+from deploy.control.fleet.state import Host, Node, Placement, Slot, State
+from deploy.control.service.settings import ServiceSettings
+from journal.proposals.transaction_ids import LEASED_NODES
+
+_NUMBER_MAX = min(LEASED_NODES) - 1
+
+
+@dataclass(frozen=True)
+class Capacity:
+    """The hosts at one time.
+
+    Attributes:
+        open: Those that can take another node.
+        unwanted: Those whose nodes are to be replaced.
+    """
+
+    hosts: Mapping[str, Host]
+    node_counts: Mapping[str, int]
+    open: Collection[str]
+    unwanted: Collection[str]
+
+    @classmethod
+    def of(cls, state: State, links: Links, lost: Collection[str] = ()) -> Capacity:
+        """Return the capacity as this host sees it."""
+        unwanted = {*lost, *(name for name, host in state.hosts.items() if host.is_draining)}
+        up = [name for name in state.hosts if links.is_up(name) and links.present[name].has_space]
+        roomy = {name for name in up if state.node_counts[name] < state.hosts[name].nodes_max}
+        return cls(state.hosts, state.node_counts, roomy - unwanted, unwanted)
+
+
+def new_placement(slots: list[Slot], settings: ServiceSettings) -> Placement:
+    """Return the placement of a new journal, without nodes."""
+    window_seconds = settings.cluster_config().limits.conflict_window_seconds
+    return Placement(slots[0].cluster, tuple(slots), conflict_window_seconds=window_seconds)
+
+
+def choose(placement: Placement, capacity: Capacity) -> list[Host]:
+    """Return a different host for each slot, in order. The list ends at the first slot that no host can fill.
+
+    Spreading over regions and zones matters most, then leaving a node where it is, and then an even load.
+    """
+    nodes = {node.host: node for node in placement.nodes}
+    chosen: list[Host] = []
+
+    def rank(host: Host) -> tuple[object, ...]:
+        zones = [each.zone for each in chosen if each.region == host.region]
+        node = nodes.get(host.name)
+        age = (node.state != "member", node.number) if node is not None else (2, capacity.node_counts[host.name])
+        return host.name in capacity.unwanted, len(zones), zones.count(host.zone), age, host.name
+
+    def fits(host: Host, slot: Slot) -> bool:
+        if (node := nodes.get(host.name)) is not None:
+            return node.slot == slot and node.state != "leaving"
+        return host.name in capacity.open and slot.region in ("", host.region)
+
+    for slot in placement.slots:
+        candidates = [host for host in capacity.hosts.values() if host not in chosen and fits(host, slot)]
+        if not candidates:
+            break
+        chosen.append(min(candidates, key=rank))
+    return chosen
+
+
+def with_node(placement: Placement, host: str, slot: Slot, *, is_founder: bool = False) -> Placement:
+    """Add a founding member or a joining node."""
+    count = placement.last_number
+    while any(node.number == count % _NUMBER_MAX + 1 for node in placement.nodes):
+        count += 1
+    node = Node(count % _NUMBER_MAX + 1, host, slot, "member" if is_founder else "joining", is_founder)
+    return replace(placement, nodes=(*placement.nodes, node), last_number=count + 1)
+
+
+def plan(placement: Placement, capacity: Capacity) -> Placement:
+    """Add the nodes that should join, and mark those that should leave.
+
+    A member leaves only when every slot has another member, so a repair never lowers the number of copies.
+    """
+    chosen = [host.name for host in choose(placement, capacity)]
+    if len(chosen) < len(placement.slots):
+        return placement
+    members = {node.host for node in placement.nodes if node.state == "member"}
+    nodes = [
+        replace(node, state="leaving")
+        if node.host not in chosen and (node.state == "joining" or members.issuperset(chosen))
+        else node
+        for node in placement.nodes
+    ]
+    placement = replace(placement, nodes=tuple(nodes))
+    if all(node.state != "leaving" for node in nodes):  # otherwise failing hosts could add nodes without end
+        for host, slot in zip(chosen, placement.slots, strict=True):
+            if all(node.host != host for node in nodes):
+                placement = with_node(placement, host, slot)
+    return placement

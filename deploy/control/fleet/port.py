@@ -1,0 +1,102 @@
+"""The fleet port, which carries all traffic between hosts. The TLS server name (SNI) says who a connection is for.
+
+A connection for a node is passed to the node's process unread, so the service is not in the path of Raft.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import ssl
+from collections.abc import Callable, Mapping
+
+from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.router import ClientConnection, server_name
+from deploy.control.service.supervisor import Supervisor
+from journal.environment import ConnectionHandler
+from journal.frames import PeerReader
+from journal.pending_connections import PendingConnections
+
+logger = logging.getLogger(__name__)
+
+PENDING_MAX = 1024
+PENDING_PER_ADDRESS_MAX = 512
+PENDING_SECONDS_MAX = 10.0
+_HEADER_BYTES = 5
+_PAUSE_SECONDS = 0.1
+
+
+class FleetPort:
+    """Accepts the connections of other hosts and of their nodes.
+
+    Args:
+        handlers: Serve the connections for the host itself, by server name, after a handshake with `tls`.
+        find: Returns the identifier of the local node with a server name, or None.
+    """
+
+    def __init__(
+        self,
+        tls: ssl.SSLContext,
+        handlers: Mapping[str, ConnectionHandler],
+        find: Callable[[str], str | None],
+        supervisor: Supervisor,
+        tasks: Tasks,
+    ) -> None:
+        self._tls = tls
+        self._handlers = handlers
+        self._find = find
+        self._supervisor = supervisor
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._pending = PendingConnections(PENDING_MAX, PENDING_PER_ADDRESS_MAX, PENDING_SECONDS_MAX)
+
+    async def accept(self, listening: socket.socket) -> None:
+        """Serve a listening socket until the task is canceled."""
+        while True:
+            try:
+                connected, address = await self._loop.sock_accept(listening)
+            except OSError as error:
+                logger.warning("could not accept a connection on the fleet port: %s", error)
+                await asyncio.sleep(_PAUSE_SECONDS)
+                continue
+            self._tasks.spawn(self._serve(connected, address[0]))
+            await asyncio.sleep(0)  # a full backlog must not starve the connections that were accepted
+
+    async def _serve(self, connected: socket.socket, address: str) -> None:
+        self._pending.enter(pending := ClientConnection(connected), address)
+        try:
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            header = await self._peek(connected, _HEADER_BYTES)
+            record = await self._peek(connected, _HEADER_BYTES + int.from_bytes(header[3:]))
+            name = server_name(record[_HEADER_BYTES + 4 :])  # our own ClientHello fits in one record
+            if (handler := self._handlers.get(name)) is not None:
+                reader = PeerReader()
+                protocol = asyncio.StreamReaderProtocol(reader)
+                transport, _ = await self._loop.connect_accepted_socket(
+                    lambda: protocol, connected.dup(), ssl=self._tls
+                )
+                self._pending.leave(pending)
+                connected.close()
+                await handler(reader, asyncio.StreamWriter(transport, protocol, reader, self._loop))
+            elif (identifier := self._find(name)) is not None:
+                await self._supervisor.hand_over_peer(identifier, connected)
+        except OSError as error:  # includes ssl.SSLError
+            logger.debug("dropped a connection from %s: %r", address, error)
+        finally:
+            self._pending.leave(pending)
+            connected.close()
+
+    async def _peek(self, connected: socket.socket, count: int) -> bytes:
+        """Wait for the first `count` bytes, and leave them in the socket. Raise OSError if it closes first."""
+        readable = asyncio.Event()
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, count)
+        self._loop.add_reader(connected.fileno(), readable.set)
+        try:
+            await readable.wait()
+        finally:
+            self._loop.remove_reader(connected.fileno())
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+        if len(data := connected.recv(count, socket.MSG_PEEK)) < count:
+            raise ConnectionAbortedError
+        return data

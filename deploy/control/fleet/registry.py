@@ -1,0 +1,199 @@
+"""The API's view of a fleet. Each call is one transaction, which also peers, places or deletes the clusters."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.control import Control
+from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.placement import Capacity, choose, new_placement, with_node
+from deploy.control.fleet.state import Changes, Placement, Slot
+from deploy.control.service import model
+from deploy.control.service.clusters import Cluster, ClusterStore
+from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.operations import Caller, Operations, Response, over_quota
+from deploy.control.service.settings import ServiceSettings
+from journal.remote.channel import Kind
+
+MEMBERS = 3
+_ASLEEP = Kind[str, float]("asleep")
+
+
+class Registry:
+    """Implements the service's `api.Calls` and `operations.Records` on the control state."""
+
+    def __init__(self, settings: ServiceSettings, control: Control, links: Links, store: ClusterStore) -> None:
+        self._settings = settings
+        self._control = control
+        self._state = control.state
+        self._links = links
+        self._store = store
+        self._operations: dict[str, Operations] = {}
+        links.serve(_ASLEEP, store.asleep_seconds)
+
+    @property
+    def regions(self) -> set[str]:
+        """Return the regions that have a host."""
+        return {host.region for host in self._state.hosts.values()}
+
+    async def call(self, request: model.Shape, caller: Caller) -> Response:
+        """Carry out a request for the caller's region. Raise ApiError if it is refused or there is no quorum."""
+        if caller.region not in self._operations:
+            self._operations[caller.region] = Operations(replace(self._settings, region=caller.region), self, None)
+
+        async def run() -> Response:
+            # The key was looked up in this host's file, which may not have the revocations of its copy yet.
+            if self._state.keys.get(caller.key.id, caller.key).revoked_at is not None:
+                raise ApiError("UnrecognizedClientException", "The security token included in the request is invalid.")
+            return await self._operations[caller.region].call(request, caller)
+
+        if model.OPERATIONS[type(request).__name__].method == "GET":
+            with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
+                await self._control.refresh()
+            return await run()
+        try:
+            response = await self._control.transact(run)
+        except Unavailable as error:
+            raise ApiError("InternalServerException", f"{error}; try again with the same clientToken") from error
+        await self._control.spread()
+        return response
+
+    def get(self, identifier: str) -> Cluster | None:
+        """Return a cluster of any region, or None."""
+        return self._state.clusters.get(identifier)
+
+    def all(self) -> list[Cluster]:
+        """Return the clusters of all regions."""
+        return list(self._state.clusters.values())
+
+    def directory(self, identifier: str) -> Path:
+        """Return the directory that the cluster has, or would have, on this host."""
+        return self._store.directory(identifier)
+
+    def lock(self, name: str) -> AbstractAsyncContextManager[object]:
+        """Return no lock, because the transaction detects concurrent changes."""
+        return contextlib.nullcontext()
+
+    async def asleep_seconds(self, identifier: str) -> float:
+        """Return for how long a cluster has been asleep, or 0 if none of its hosts answers promptly."""
+        cluster = self.get(identifier)
+        for node in self._state.placements[cluster.placement].nodes if cluster is not None else ():
+            with contextlib.suppress(Unavailable, TimeoutError):
+                return await asyncio.wait_for(self._links.call(node.host, _ASLEEP, node.identifier), 1.0)
+        return 0.0
+
+    async def save(self, cluster: Cluster) -> None:
+        """Commit a record and what follows from it. Raise ApiError if the fleet cannot run the cluster."""
+        changes: Changes = {("cluster", cluster.identifier): cluster}
+        if cluster.status == "DELETING":
+            group = [cluster.identifier, *(cluster.peers if cluster.placement else ())]
+            changes = {("cluster", each): None for each in group}
+            if cluster.placement:
+                changes["placement", cluster.placement] = None
+        elif cluster.status == "PENDING_SETUP":
+            changes |= self._peer(cluster)
+        elif not cluster.placement:
+            changes = self._place([cluster], [Slot(cluster.region, "full", cluster.identifier)] * MEMBERS)
+        await self._control.commit(changes)
+
+    def check_room(self, slots: tuple[Slot, ...]) -> None:
+        """Raise ApiError unless a new journal could have these members now."""
+        if len(slots) < MEMBERS:
+            raise invalid("a multi-region cluster needs two peer regions, or one and a witness region")
+        if len(set(slots)) > 1:
+            self._check_regions([slot.region for slot in slots])
+        self._choose(Placement("", slots), Capacity.of(self._state, self._links))
+
+    def _choose(self, placement: Placement, capacity: Capacity) -> list[str]:
+        hosts = choose(placement, capacity)
+        if len({(host.region, host.zone) for host in hosts}) < MEMBERS:
+            slot = placement.slots[min(len(hosts), MEMBERS - 1)]
+            raise self._shortage(slot.region, placement.slots.count(slot))
+        return [host.name for host in hosts]
+
+    def _peer(self, cluster: Cluster) -> Changes:
+        """Place a multi-region cluster if all its clusters now name each other."""
+        group = sorted([cluster, *filter(None, map(self.get, cluster.peers))], key=lambda each: each.created_at)
+        slots = [Slot(each.region, "full", each.identifier) for each in group]
+        if cluster.witness_region:
+            slots.append(Slot(cluster.witness_region, "witness", group[0].identifier))
+        old = self.get(cluster.identifier)
+        if old is not None and (old.peers, old.witness_region) == (cluster.peers, cluster.witness_region):
+            return {}
+        self._check_regions([slot.region for slot in slots])
+        for each in group:
+            if each.status != "PENDING_SETUP":
+                raise invalid(
+                    f"cluster {each.identifier} is {each.status}, but a peer must be PENDING_SETUP: create each peer "
+                    "with multiRegionProperties"
+                )
+            if each.witness_region != cluster.witness_region:
+                raise invalid(
+                    f"cluster {each.identifier} has another witnessRegion ({each.witness_region or 'none'}) than this "
+                    f"one ({cluster.witness_region or 'none'}): all peers must name the same one"
+                )
+        names = {each.identifier for each in group}
+        if len(slots) < MEMBERS or any({each.identifier, *each.peers} != names for each in group):
+            return {}
+        if len({self._origin(each) for each in group}) > 1:
+            raise invalid("all peers must be empty, or copies of the same multi-region cluster at the same time")
+        return self._place(group, slots)
+
+    def _origin(self, cluster: Cluster) -> tuple[str, int | None] | None:
+        """Return the placement and the time that a cluster is a copy of."""
+        source = cluster.source
+        return None if source is None else (self._state.clusters[source.identifier].placement, source.timestamp_us)
+
+    def _check_regions(self, regions: list[str]) -> None:
+        if len(set(regions)) < len(regions) or len(regions) > MEMBERS:
+            raise invalid(
+                f"a multi-region cluster has {MEMBERS} different regions including its witnessRegion, but this one "
+                f"would have {', '.join(regions)}"
+            )
+        for region in set(regions) - self.regions:
+            raise invalid(f"the fleet has no host in {region}: choose from {', '.join(sorted(self.regions))}")
+        for host in self._state.hosts.values():
+            if host.region in regions and host.region_sets and not any(map(set(regions).issubset, host.region_sets)):
+                allowed = "; ".join(map(", ".join, host.region_sets))
+                raise invalid(f"the regions {', '.join(regions)} may not be combined: region_sets allows {allowed}")
+
+    def _place(self, group: list[Cluster], slots: list[Slot]) -> Changes:
+        first, capacity = group[0], Capacity.of(self._state, self._links)
+        placement = replace(new_placement(slots, self._settings), release=self._state.hosts[self._links.name].release)
+        founders = self._choose(placement, capacity)
+        if first.source is not None:  # the copy is made from a member's files, and the repair loop replicates it
+            source = self._state.clusters[first.source.identifier]
+            origin = self._state.placements[source.placement]
+            founders = [
+                node.host
+                for node in origin.nodes
+                if node.identifier == source.identifier and node.state == "member" and node.host in capacity.open
+                if self._links.can_run(node.host, origin)
+            ][:1]
+            if not founders:
+                raise over_quota(
+                    source.identifier, "hosts", "no host of the source has a working member and room: try again later"
+                )
+        for host, slot in zip(founders, slots, strict=False):
+            placement = with_node(placement, host, slot, is_founder=True)
+        status = "ACTIVE" if first.source is None else "CREATING"
+        changes: Changes = {
+            ("cluster", each.identifier): replace(each, status=status, placement=placement.key) for each in group
+        }
+        changes["placement", placement.key] = placement
+        return changes
+
+    def _shortage(self, region: str, zone_count: int) -> ApiError:
+        zones = {host.zone for host in self._state.hosts.values() if host.region == region}
+        if len(zones) < zone_count:
+            return invalid(
+                f"a single-region cluster needs hosts in {zone_count} zones, but {region} has {len(zones)}: add hosts, "
+                "or create a multi-region cluster"
+            )
+        message = f"too many hosts in {region} are down, full or draining: see `boreal fleet status`, or add hosts"
+        return over_quota("*", "hosts", message)

@@ -1,0 +1,246 @@
+"""Brings a client to a node of its cluster: on this host if it has one, and otherwise through one that has.
+
+    client ──▶ this host ══ mutual TLS ══▶ a member's host ──socket pair──▶ the member
+
+The client's own TLS session ends at the member, which is also told the client's address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import random
+import socket
+import ssl
+from collections.abc import Iterator
+
+import msgspec
+
+from deploy.control.fleet.identity import RELAY
+from deploy.control.fleet.links import Links
+from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.state import Node, State
+from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.channel import BUSY_SHARES, Client
+from deploy.control.service.clusters import ClusterStore
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.supervisor import Supervisor, not_active
+from deploy.server.node.file_limits import descriptor_limit
+from frontend.errors import SqlError
+from journal.frames import read_frame, write_frame
+from journal.pending_connections import PendingConnections
+from journal.remote.channel import Kind
+from journal.runtime.host import SystemNetwork
+
+CONNECTING_MAX = 32
+CONNECT_SECONDS_MAX = 5.0
+STALLED_MAX = 512
+"""Limit on the connections whose receiver is not reading. Each holds a megabyte, even after its node has closed it."""
+WEIGHT_MIN = 0.25
+"""A node gets new clients in proportion to this plus its idle share. Loads lag, so the idlest must not get all."""
+_CHUNK_BYTES = 256 << 10
+_CANCEL = Kind[tuple[int, int], None]("cancel")
+
+
+class Relay:
+    """Implements `deploy.control.service.supervisor.Destinations` for all clusters of the fleet.
+
+    Attributes:
+        caught_up: Set once the host knows the revocations that it missed while stopped. Relayed clients wait for it.
+    """
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        state: State,
+        links: Links,
+        tasks: Tasks,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        loads: Loads,
+        tls: ssl.SSLContext,
+    ) -> None:
+        self.caught_up = asyncio.Event()
+        self._settings = settings
+        self._state = state
+        self._links = links
+        self._tasks = tasks
+        self._store = store
+        self._supervisor = supervisor
+        self._loads = loads
+        self._tls = tls
+        self._connecting = asyncio.Semaphore(CONNECTING_MAX)
+        self._count_max = descriptor_limit() // 8
+        stalled_max = min(STALLED_MAX, self._count_max // 2)
+        self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
+        self._hosts: dict[asyncio.StreamWriter, str] = {}  # the other host of each relayed connection
+        links.endpoint.serve(_CANCEL, lambda _, key, __: supervisor.cancel(*key))
+        links.on_change.append(self._drop_orphans)
+
+    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+        """Pass a client to a node on this host if that needs no waiting, and return whether it was passed."""
+        nodes = self._nodes(identifier)
+        # Any other choice is left to `hand_over`. Drawing twice would favor the nodes on this host.
+        is_local = bool(nodes) and self._is_preferred(nodes[0], nodes)
+        return is_local and self._supervisor.offer(nodes[0].identifier, client, message)
+
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+        """Pass a client to the first node that takes it. The caller closes its socket. Raise SqlError if none does."""
+        if (cluster := self._state.clusters.get(identifier)) is None:
+            record = self._store.get(identifier)  # a restored one has a region, and must be replicated first
+            if record is None or record.placement or record.region or identifier in self._state.deleted:
+                raise not_active(self._settings, None)
+            await self._supervisor.hand_over(identifier, client, message)  # the fleet has yet to adopt it
+            return
+        if not cluster.takes_clients:
+            raise not_active(self._settings, cluster)
+        refusal = SqlError(
+            "57P03",
+            f"unable to accept connection, no host of the cluster in {cluster.region} is available",
+            hint="Use the endpoint of another region." if cluster.peers else "Try again later.",
+        )
+        for node in self._nodes(identifier):
+            try:
+                if node.host == self._links.name:
+                    await self._supervisor.hand_over(node.identifier, client, message)
+                elif not await self._relay(node, client, message):
+                    continue
+                return
+            except SqlError as error:
+                refusal = error
+        raise refusal
+
+    def cancel(self, process_id: int, secret: int) -> None:
+        """Pass a CancelRequest to all hosts, because it does not name its cluster."""
+        self._supervisor.cancel(process_id, secret)
+        self._links.broadcast(_CANCEL, (process_id, secret))
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve a connection on which another host relays a client."""
+        here, there = socket.socketpair()
+        with contextlib.closing(writer), here, there, contextlib.suppress(asyncio.IncompleteReadError):
+            frame = await asyncio.wait_for(read_frame(reader), self._settings.wake_seconds_max)
+            host, identifier, message = msgspec.msgpack.decode(frame, type=tuple[str, str, Client])
+            try:
+                with self._counted(writer, host):
+                    await asyncio.wait_for(self.caught_up.wait(), self._settings.wake_seconds_max)
+                    await self._supervisor.hand_over(identifier, there, message)
+                    there.close()
+                    write_frame(writer, b"")
+                    await _copy(here, reader, writer, self._stalled, message.address)
+            except SqlError as error:
+                write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
+
+    def _nodes(self, identifier: str) -> list[Node]:
+        """Return the nodes that can serve a cluster's clients, in the order in which to try them."""
+        if (cluster := self._state.clusters.get(identifier)) is None or not cluster.takes_clients:
+            return []
+        nodes = [
+            node
+            for node in self._state.placements[cluster.placement].all_nodes
+            if node.slot.cluster == identifier and node.state == "member" and self._links.is_up(node.host)
+            if not self._links.present[node.host].is_outdated
+            if node.slot.role == "full" or self._loads.of(node).is_ready
+        ]
+
+        placement = self._state.placements[cluster.placement]
+        nodes = [node for node in nodes if self._links.can_run(node.host, placement)] or nodes
+
+        def rank(node: Node) -> tuple[bool, float]:
+            load = self._loads.of(node)
+            if self._is_preferred(node, nodes):
+                return False, 0.0
+            return not load.is_ready, random.expovariate(WEIGHT_MIN + 1 - load.busy)
+
+        return sorted(nodes, key=rank)
+
+    def _is_preferred(self, node: Node, nodes: list[Node]) -> bool:
+        """Check whether a node is on this host, which saves the relaying, and there is no load to spread."""
+        load = self._loads.of(node)
+        is_busy = load.busy > BUSY_SHARES[1] and load.active_count > 1
+        is_spread = is_busy or any(each.slot.role == "gateway" for each in nodes)
+        return node.host == self._links.name and not is_spread
+
+    async def _relay(self, node: Node, client: socket.socket, message: Client) -> bool:
+        """Start relaying a client. Return False if the host does not answer, and raise SqlError if it refuses."""
+        host = self._state.hosts[node.host]
+        with contextlib.ExitStack() as closing:
+            try:
+                async with asyncio.timeout(self._settings.wake_seconds_max + CONNECT_SECONDS_MAX):
+                    async with self._connecting, asyncio.timeout(CONNECT_SECONDS_MAX):
+                        if not self._links.is_up(host.name):
+                            return False
+                        reader, writer = await SystemNetwork().connect(f"{RELAY}@{host.address}", host.port, self._tls)
+                    closing.callback(writer.close)
+                    closing.enter_context(self._counted(writer, host.name))
+                    write_frame(writer, msgspec.msgpack.encode((self._links.name, node.identifier, message)))
+                    if refusal := await read_frame(reader):
+                        sqlstate, text, hint = msgspec.msgpack.decode(refusal)
+                        raise SqlError(sqlstate, text, hint=hint)
+                own = closing.enter_context(client.dup())
+            except (OSError, asyncio.IncompleteReadError):
+                return False
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            opened = closing.pop_all()
+        copying = self._tasks.spawn(_copy(own, reader, writer, self._stalled, message.address))
+        copying.add_done_callback(lambda _: opened.close())
+        return True
+
+    @contextlib.contextmanager
+    def _counted(self, writer: asyncio.StreamWriter, host: str) -> Iterator[None]:
+        if len(self._hosts) >= self._count_max:
+            hint = "Try again later, or raise the service's limit on open files."
+            raise SqlError("53300", "unable to accept connection, the host relays too many connections", hint=hint)
+        self._hosts[writer] = host
+        try:
+            yield
+        finally:
+            del self._hosts[writer]
+
+    def _drop_orphans(self) -> None:
+        """End the connections through hosts that have fallen silent, so that clients reconnect and locks are freed."""
+        for writer, host in self._hosts.items():
+            if host not in self._links.present:
+                writer.transport.abort()
+
+
+async def _copy(
+    local: socket.socket,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    stalled: PendingConnections,
+    address: str,
+) -> None:
+    """Copy in both directions until one side has closed and all that it sent has been passed on.
+
+    Each write has a slot in `stalled` under the client's address, and an eviction ends the copying.
+    """
+    loop = asyncio.get_running_loop()
+    local.setblocking(False)
+
+    def evict() -> None:
+        writer.transport.abort()
+        pumps[0].cancel()
+
+    async def outward() -> None:
+        while data := await loop.sock_recv(local, _CHUNK_BYTES):
+            if not writer.is_closing():
+                writer.write(data)
+                # The last error of the side that has closed may still be unread.
+                with contextlib.suppress(OSError), stalled.counting(address, evict):
+                    await writer.drain()
+            await asyncio.sleep(0)  # neither call yields while its socket is ready
+
+    async def inward() -> None:
+        while data := await reader.read(_CHUNK_BYTES):
+            with contextlib.suppress(OSError), stalled.counting(address, evict):  # likewise
+                await loop.sock_sendall(local, data)
+
+    pumps = [asyncio.create_task(outward()), asyncio.create_task(inward())]
+    try:
+        await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for pump in pumps:
+            pump.cancel()
+        await asyncio.gather(*pumps, return_exceptions=True)  # a reset by either side is an ordinary end

@@ -1,0 +1,299 @@
+"""Replaces the members on lost and draining hosts, and wakes the clusters that need it.
+
+    plan ─▶ joining ──add, catch up, promote──▶ member          plan ─▶ leaving ──remove──▶ gone (`set_aside`)
+
+Each placement is the task of its *steward*: the first host that has a working full member of it. Two hosts may both
+believe that they are. That is safe, because plans are transactions, and each step can be repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import Counter
+from functools import partial
+from typing import Literal
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.control import Control
+from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.nodes import RETIRE, member_setting
+from deploy.control.fleet.placement import Capacity, plan
+from deploy.control.fleet.state import Changes, Node, Placement
+from deploy.control.fleet.tasks import Tasks, log_failure
+from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore, Failure
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.supervisor import Supervisor
+from deploy.server.admin.api import MemberOrder, send_admin_request
+from journal.remote.channel import Kind
+
+logger = logging.getLogger(__name__)
+
+REPAIRS_MAX = 2
+"""How many placements a host works on at a time. The system cluster does not wait for them."""
+CHECK_SECONDS = 0.5
+STEP_SECONDS_MAX = 30.0
+"""After this time a step makes way for other placements. A member that is catching up continues later."""
+PAUSE_SECONDS = 5.0
+WAKE_PERIOD_SECONDS = 600.0
+CATCH_UPS_MAX = 3
+"""How often in each such period a cluster is woken for a member that lags."""
+_POLL_SECONDS = 0.1
+_ORDER = Kind[tuple[str, str, MemberOrder], bool]("member order")
+
+
+class Repair:
+    """The repair loop of one host.
+
+    Attributes:
+        lost: The hosts that no host has heard for `host_lost_seconds`.
+        is_paused: A third of the hosts are silent, which suggests a fault of the network or of a whole region.
+            No member is replaced then, except at an operator's request.
+    """
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        control: Control,
+        links: Links,
+        tasks: Tasks,
+        store: ClusterStore,
+        supervisor: Supervisor,
+    ) -> None:
+        self.lost: frozenset[str] = frozenset()
+        self.is_paused = False
+        self._lost_seconds = settings.host_lost_seconds
+        self._control = control
+        self._state = control.state
+        self._links = links
+        self._tasks = tasks
+        self._store = store
+        self._supervisor = supervisor
+        self._silent_since: dict[str, float] = {}
+        self._running: set[str] = set()
+        self._tried_at: dict[str, float] = {}
+        self._settled: object = None
+        self._period: object = None
+        self._wake_counts: Counter[str] = Counter()
+        self._failing_since: dict[tuple[str, str], float] = {}  # by host and placement
+        self._broken: set[tuple[str, str]] = set()  # those that have failed for `host_lost_seconds`
+        links.serve(_ORDER, self._serve_order)
+        tasks.repeat("check the fleet's clusters", self._check, CHECK_SECONDS)
+
+    def steward(self, placement: Placement) -> Node | None:
+        """Return this host's member of a placement if this host is its steward."""
+        nodes = [node for node in placement.nodes if node.slot.role == "full" and node.state == "member"]
+        up = [node for node in nodes if self._links.is_up(node.host)]
+        first = min(up, key=lambda node: not self._links.can_run(node.host, placement), default=None)
+        return first if first is not None and first.host == self._links.name else None
+
+    def forgotten(self) -> Changes:
+        """Return the changes for hosts that are gone: their unreplicated copies fail, and empty hosts are deleted."""
+        state = self._state
+        self._observe(time.monotonic())  # a host that has just started had heard no other at its last check
+        gone = Capacity.of(state, self._links, self.lost).unwanted & self._silent_since.keys() & state.hosts.keys()
+        changes: Changes = {("host", name): None for name in gone if not state.node_counts[name]}
+        for cluster in state.clusters.values() if gone else ():
+            # With fewer than three members, any host may be needed for a quorum. No client has used the files.
+            placement = state.placements[cluster.placement] if cluster.status in ("CREATING", "FAILED") else None
+            if placement is not None and any(node.host in gone for node in placement.nodes):
+                failure = cluster.failure or Failure("INTERNAL_ERROR", "a host that was making the copy has been lost")
+                changes["cluster", cluster.identifier] = replace(cluster, status="FAILED", failure=failure)
+                changes["placement", placement.key] = replace(placement, nodes=(), extras=())
+        return changes
+
+    def _observe(self, now: float) -> None:
+        hosts, present = self._state.hosts, self._links.present
+        heard = set(present).union(*(each.hears for each in present.values()))
+        counted = {name for name, host in hosts.items() if not host.is_draining}
+        self.is_paused = 3 * len(counted - heard) >= len(counted)
+        # During a pause the time does not run, so that the last hosts of a region that returns are not replaced.
+        earlier = {} if self.is_paused else self._silent_since
+        self._silent_since = {name: earlier.get(name, now) for name in hosts.keys() - heard}
+        self.lost = frozenset(name for name, since in self._silent_since.items() if now - since > self._lost_seconds)
+        failing = [(name, key) for name, each in present.items() for key in each.failing - each.locked]
+        self._failing_since = {each: now if self.is_paused else self._failing_since.get(each, now) for each in failing}
+        self._broken = {each for each, since in self._failing_since.items() if now - since > self._lost_seconds}
+
+    async def _check(self) -> None:
+        now, links = time.monotonic(), self._links
+        self._observe(now)
+        capacity, own = Capacity.of(self._state, links, self.lost), links.present[links.name]
+        period = (now // WAKE_PERIOD_SECONDS, set(filter(links.is_up, links.present)), set(self._failing_since))
+        if period != self._period:
+            self._period, self._wake_counts = period, Counter()
+        inputs = (
+            own,
+            capacity.open,
+            capacity.unwanted,
+            period,
+            self._broken,
+            [each.unfit for each in links.present.values()],
+        )
+        if inputs == self._settled or own.is_stopping:
+            return
+        due = [key for key, each in self._state.placements.items() if self._is_due(each, capacity)]
+        self._settled = None if due else inputs
+        self._tried_at = {key: self._tried_at[key] for key in due if key in self._tried_at}
+        for key in sorted(set(due) - self._running, key=lambda each: self._tried_at.get(each, 0.0)):
+            has_turn = key == SYSTEM or len(self._running) < REPAIRS_MAX
+            if has_turn and now > self._tried_at.get(key, -PAUSE_SECONDS) + PAUSE_SECONDS:
+                placement = self._state.placements[key]
+                node = self.steward(placement) or self._to_wake(placement)
+                # A copy can take hours, and must not use up a turn in the meantime.
+                if node and (record := self._store.get(node.identifier)) and record.status != "CREATING":
+                    self._running.add(key)
+                    self._tasks.spawn(self._work(key, record))
+
+    def _is_due(self, placement: Placement, capacity: Capacity) -> bool:
+        if self.steward(placement) is not None:
+            if (status := self._status(placement)) == "FAILED":
+                return False
+            if status == "CREATING" or self._next(self._planned(placement, capacity)) or self._new_release(placement):
+                return True
+        return self._to_wake(placement) is not None
+
+    def _status(self, placement: Placement) -> str:
+        return "ACTIVE" if placement.key == SYSTEM else self._state.clusters[placement.key].status
+
+    def _next(self, placement: Placement) -> Node | None:
+        """Return a node whose joining or leaving can proceed."""
+        leaving = [node for node in placement.nodes if node.state == "leaving"]
+        joining = [node for node in placement.nodes if node.state == "joining" and self._links.is_up(node.host)]
+        return next(iter(leaving + joining), None)
+
+    def _is_reachable(self, placement: Placement) -> bool:
+        return all(self._links.can_run(node.host, placement) for node in placement.nodes)
+
+    def _new_release(self, placement: Placement) -> str:
+        """Return the release that all its hosts have, if its members have not run it. Formats last for two releases."""
+        release, *others = {self._state.hosts[node.host].release for node in placement.nodes}
+        return release if release != placement.release and not others and self._is_reachable(placement) else ""
+
+    def _to_wake(self, placement: Placement) -> Node | None:
+        """Return this host's member if it should run although it has no client.
+
+        It may have commits that another member lacks and can now get, or have to take over the jobs of one that is
+        down, or have to show whether it still fails. None of that need succeed, so the attempts are limited.
+        """
+        supervisor, count = self._supervisor, self._wake_counts[placement.key]
+        node = next((each for each in placement.nodes if each.host == self._links.name), None)
+        if node is None or node.identifier in supervisor.demanded or node.identifier in supervisor.unfit:
+            return None
+        if self._is_reachable(placement):
+            return node if count < CATCH_UPS_MAX and supervisor.has_lagging_peers(node.identifier) else None
+        takes_over = self.steward(placement) is not None and supervisor.has_jobs(node.identifier)
+        return node if not count and (takes_over or node.identifier in supervisor.failing) else None
+
+    def _unfit(self, placement: Placement) -> Node | None:
+        """Return a node that can never run again, if a majority of the members can."""
+        links, members = self._links, [node for node in placement.nodes if node.state == "member"]
+        for node in placement.nodes:
+            if links.is_up(node.host) and (placement.key, node.number) in links.present[node.host].unfit:
+                return node if 2 * sum(links.can_run(each.host, placement) for each in members) > len(members) else None
+        return None
+
+    def _planned(self, placement: Placement, capacity: Capacity) -> Placement:
+        if (unfit := self._unfit(placement)) is not None:
+            # It counts for nothing, so it can leave first. Its own host can then take its successor.
+            nodes = [replace(node, state="leaving") if node == unfit else node for node in placement.nodes]
+            return replace(placement, nodes=tuple(nodes))
+        broken = [node.host for node in placement.nodes if (node.host, placement.key) in self._broken]
+        # If several members fail, the cause is probably not in their files.
+        return plan(
+            placement, Capacity.of(self._state, self._links, [*self.lost, *broken]) if len(broken) == 1 else capacity
+        )
+
+    async def _work(self, key: str, record: Cluster) -> None:
+        try:
+            self._tried_at[key] = time.monotonic()
+            self._wake_counts[key] += 1
+            if record.status == "ACTIVE":
+                async with self._supervisor.awake(record.identifier):
+                    while await self._step(key):
+                        pass
+            await self._control.change(partial(self._conclude_copy, key))
+        except Exception as error:
+            self._tried_at[key] = time.monotonic()
+            log_failure(f"repair cluster {key}", error)
+        finally:
+            self._running.remove(key)
+
+    async def _step(self, key: str) -> bool:
+        """Take one step if this host is the steward, and return whether it did."""
+        await self._control.change(partial(self._plan, key))
+        placement = self._state.placements.get(key)
+        if placement is None or self.steward(placement) is None:
+            return False
+        if (node := self._next(placement)) is None:
+            if not (release := self._new_release(placement)):
+                return False
+            for each in placement.nodes:  # a repeated promotion waits until the member has caught up
+                await self._order(placement, "promote", each)
+            done = replace(placement, release=release)
+        elif node.state == "joining":
+            for each in placement.nodes:  # a node that runs but has not been added would fill the log with refusals
+                if each.state == "joining":
+                    await self._order(placement, "add", each)
+            await self._order(placement, "promote", node)
+            nodes = [replace(each, state="member") if each == node else each for each in placement.nodes]
+            done = replace(placement, nodes=tuple(nodes))
+            logger.info("cluster %s: added a member on host %s", key, node.host)
+        else:
+            if self._is_reachable(placement):
+                await self._links.call(node.host, RETIRE, (node.identifier, node.number))
+            await self._order(placement, "remove", node)
+            done = replace(placement, nodes=tuple([each for each in placement.nodes if each != node]))
+            logger.info("cluster %s: removed the member on host %s", key, node.host)
+        await self._control.change(lambda: {("placement", key): done} if self._is_current(placement) else {})
+        return True
+
+    def _is_current(self, placement: Placement) -> bool:
+        return self._state.placements.get(placement.key) == placement
+
+    def _plan(self, key: str) -> Changes:
+        placement = self._state.placements.get(key)
+        if placement is None or self.steward(placement) is None:
+            return {}
+        planned = self._planned(placement, Capacity.of(self._state, self._links, self.lost))
+        return {("placement", key): planned} if planned != placement else {}
+
+    def _conclude_copy(self, key: str) -> Changes:
+        """End the status CREATING when the copy has failed or has all its members, so no commit is on one disk only."""
+        placement = self._state.placements.get(key)
+        node = self.steward(placement) if placement is not None else None
+        if placement is None or node is None or (local := self._store.get(node.identifier)) is None:
+            return {}
+        is_complete = sum(each.state == "member" for each in placement.nodes) >= len(placement.slots)
+        return {
+            ("cluster", each.identifier): replace(
+                each, status=local.status, failure=local.failure, recoverable_since=local.recoverable_since
+            )
+            for each in filter(None, [self._state.clusters.get(slot.cluster) for slot in placement.slots])
+            if each.status == "CREATING" and (is_complete or local.status == "FAILED")
+        }
+
+    async def _order(self, placement: Placement, change: Literal["add", "promote", "remove"], node: Node) -> None:
+        """Offer a membership change to each member until the leader has committed it. Raise Unavailable otherwise."""
+        member = member_setting(placement, node, self._state.hosts[node.host])
+        order = MemberOrder(change, member.name, member.host, member.port, member.witness, is_repeatable=True)
+        deadline, reasons = time.monotonic() + STEP_SECONDS_MAX, {}
+        while time.monotonic() < deadline and self._is_current(placement):
+            for each in placement.nodes:
+                try:
+                    await self._links.call(each.host, _ORDER, (each.identifier, placement.journal, order))
+                    return
+                except Unavailable as error:
+                    reasons[each.host] = f"host {each.host}: {error}"
+            await asyncio.sleep(_POLL_SECONDS)
+        raise Unavailable(f"{change} {member.name}: {'; '.join(reasons.values()) or 'the plan has changed'}")
+
+    async def _serve_order(self, request: tuple[str, str, MemberOrder]) -> bool:
+        identifier, journal, order = request
+        record = self._store.get(identifier)
+        if record is None or record.membership is None or record.membership.journal != journal:
+            raise Unavailable("it has no such member yet")
+        await asyncio.to_thread(send_admin_request, self._store.directory(identifier) / DATA_NAME, order)
+        return True

@@ -1,0 +1,170 @@
+"""Decides which gateways and storage nodes a cluster has in one region. This module does no I/O.
+
+busy ─▶ storage nodes, because a gateway cannot read from a member ─▶ one more gateway per `grow_seconds`
+calm ─▶ one gateway fewer per `shrink_seconds` ─▶ only the storage nodes that the cluster's size calls for
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from statistics import fmean
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.placement import Capacity
+from deploy.control.fleet.state import Node, Placement, Slot
+from deploy.control.service.channel import BUSY_SHARES, NodeLoad, StorageState
+from deploy.control.service.clusters import Role
+from deploy.control.service.settings import ServiceSettings
+
+REPLICAS = 2
+"""The node setting `range_replicas`."""
+SIZE_MARGIN = 1.5
+"""A storage node is given up only if a cluster this much larger would not need it."""
+BUILDS_MAX = 2
+"""How many storage nodes, of all clusters, may be joining on one host."""
+UNUSED_SECONDS = 6.0
+"""How long a leaving gateway must have no client. Its reports are up to half as old."""
+
+
+@dataclass(frozen=True)
+class Conditions:
+    """The fleet at the monotonic time `now`.
+
+    Attributes:
+        free_bytes: The disk space of each host that is up.
+        busy, build_counts: By host, the sum of `NodeLoad.busy`, and the number of joining storage nodes.
+    """
+
+    now: float
+    capacity: Capacity
+    free_bytes: Mapping[str, int]
+    busy: Mapping[str, float]
+    build_counts: Mapping[str, int]
+    load_of: Callable[[Node], NodeLoad]
+
+
+def storage_count(settings: ServiceSettings, size_bytes: float) -> int:
+    """Return how many storage nodes a region needs for a cluster's size alone."""
+    count = int(REPLICAS * size_bytes / settings.storage_node_bytes)
+    return min(count, settings.storage_nodes_max) if count >= REPLICAS else 0
+
+
+class Scaler:
+    """The policy for the region of one full slot. It remembers only for how long conditions have held."""
+
+    _placement: Placement
+    _fleet: Conditions
+
+    def __init__(self, settings: ServiceSettings, slot: Slot) -> None:
+        self._settings = settings
+        self._slot = slot
+        self._since: dict[object, float] = {}
+        self._earlier: dict[object, float] = {}
+
+    def step(self, placement: Placement, member: NodeLoad, fleet: Conditions) -> Placement:
+        """Return the placement that should follow. `member` is the report of a full member that is ready."""
+        self._placement, self._fleet = placement, fleet
+        self._earlier, self._since = self._since, {}
+        for node in self._nodes("gateway") + self._nodes("storage"):
+            self._advance(node, member.storage.get(node.name, StorageState()))
+        settings, gateways = self._settings, self._nodes("gateway", ("joining", "member"))
+        serving = self._nodes("full", ("member",)) + self._nodes("gateway", ("member",))
+        loads = [load for load in map(fleet.load_of, serving) if load.is_ready]
+        busy = fmean([load.busy for load in loads] or [0.0])
+        clients = sum(load.active_count for load in loads)
+        count_max = settings.gateways_max if settings.storage_nodes_max else 0
+        # Analytic queries would be many times slower at a gateway, which has no columns.
+        may_grow = count_max > 0 and not any(load.uses_columns for load in loads)
+        # A node without active clients can look busy too: with the commits of others, or on an overloaded host.
+        is_busy = may_grow and busy > BUSY_SHARES[1] and clients > len(loads)
+        is_calm = busy < BUSY_SHARES[0] or clients <= len(self._nodes("full"))
+        must_grow = self._has_lasted(("busy", *gateways), settings.grow_seconds, holds=is_busy)
+        may_shrink = self._has_lasted(("calm", *gateways), settings.shrink_seconds, holds=is_calm)
+        is_read = must_grow or bool(self._nodes("gateway"))
+        is_unread = self._has_lasted("unread", settings.shrink_seconds, holds=not is_read and (is_calm or not may_grow))
+        self._scale_storage(member.size_bytes, is_read=is_read, may_shrink=is_unread)
+        if len(gateways) > count_max or (gateways and may_shrink):
+            node = min(reversed(gateways), key=lambda each: fleet.load_of(each).is_ready)
+            self._change(node, replace(node, state="leaving"))
+        elif must_grow and len(gateways) < count_max:
+            self._add_gateway(member.storage)
+        return self._placement
+
+    def _advance(self, node: Node, stored: StorageState) -> None:
+        """Finish a node's joining or leaving if that is due, and give it up with its host."""
+        load, is_gateway = self._fleet.load_of(node), node.slot.role == "gateway"
+        is_up, is_unwanted = node.host in self._fleet.free_bytes, node.host in self._fleet.capacity.unwanted
+        if is_unwanted and not is_up:
+            self._change(node, None)
+        elif node.state == "leaving" and is_gateway:
+            is_overdue = self._has_lasted(("drained", node), self._settings.shrink_seconds, holds=is_unwanted)
+            if is_overdue or self._has_lasted(node, UNUSED_SECONDS, holds=is_up and not load.client_count):
+                self._change(node, None)
+        elif node.state == "leaving":
+            if not (stored.replica_count and self._nodes("gateway")):  # the members have every row
+                self._change(node, None)
+        elif is_unwanted and is_gateway:
+            self._change(node, replace(node, state="leaving"))
+        elif node.state == "joining" and (load.is_ready if is_gateway else stored.is_complete):
+            self._change(node, replace(node, state="member"))
+
+    def _scale_storage(self, size_bytes: int, *, is_read: bool, may_shrink: bool) -> None:
+        settings, fleet, nodes = self._settings, self._fleet, self._nodes("storage", ("joining", "member"))
+        kept = storage_count(settings, SIZE_MARGIN * size_bytes)
+        least = max(storage_count(settings, size_bytes), REPLICAS * is_read)
+        most = max(kept, 0 if may_shrink else REPLICAS)
+        wanted = min(max(least, min(len(nodes), most)), max(settings.storage_nodes_max, is_read))
+        staying = [node for node in nodes if node.host not in fleet.capacity.unwanted]
+        taken = {node.host for node in self._nodes("storage")}
+        # The first replica is a copy of all tables, which is compacted after it has arrived.
+        hosts = [name for name in self._hosts() if name not in taken and fleet.free_bytes[name] > 2 * size_bytes]
+        if len(staying) < wanted and hosts:
+            self._add("storage", [name for name in hosts if fleet.build_counts.get(name, 0) < BUILDS_MAX])
+            return
+        staying = sorted(staying, key=lambda node: (node.host not in fleet.free_bytes, node.state != "member"))[:wanted]
+        if not self._nodes("gateway") or (staying and all(node.state == "member" for node in staying)):
+            for node in set(nodes).difference(staying):
+                self._change(node, replace(node, state="leaving"))
+
+    def _add_gateway(self, storage: Mapping[str, StorageState]) -> None:
+        nodes, hosts = self._nodes("gateway") + self._nodes("storage"), self._hosts()
+        is_joining = any(node.state == "joining" and node.host in self._fleet.free_bytes for node in nodes)
+        states = [storage.get(node.name, StorageState()) for node in self._nodes("storage", ("member",))]
+        if is_joining or not any(each.is_complete for each in states):
+            return
+        if leaving := [node for node in self._nodes("gateway", ("leaving",)) if node.host in hosts]:
+            self._change(leaving[0], replace(leaving[0], state="member"))
+        elif len(self._nodes("gateway")) < self._settings.gateways_max:
+            self._add("gateway", hosts)
+
+    def _add(self, role: Role, hosts: Collection[str]) -> None:
+        """Add a node on the best of these hosts, if there is any."""
+        placement, capacity = self._placement, self._fleet.capacity
+        zones = [capacity.hosts[node.host].zone for node in self._nodes("storage") if role == "storage"]
+
+        def rank(name: str) -> tuple[float, ...]:
+            return zones.count(capacity.hosts[name].zone), self._fleet.busy.get(name, 0.0), capacity.node_counts[name]
+
+        if hosts:
+            node = Node(placement.last_extra + 1, min(hosts, key=rank), replace(self._slot, role=role), "joining")
+            self._placement = replace(placement, extras=(*placement.extras, node), last_extra=node.number)
+
+    def _change(self, old: Node, new: Node | None) -> None:
+        extras = [new if node == old else node for node in self._placement.extras]
+        self._placement = replace(self._placement, extras=tuple(filter(None, extras)))
+
+    def _hosts(self) -> list[str]:
+        capacity = self._fleet.capacity
+        return sorted(name for name in capacity.open if capacity.hosts[name].region == self._slot.region)
+
+    def _nodes(self, role: Role, states: Collection[str] = ("joining", "member", "leaving")) -> list[Node]:
+        slot = replace(self._slot, role=role)
+        return [node for node in self._placement.all_nodes if node.slot == slot and node.state in states]
+
+    def _has_lasted(self, name: object, seconds: float, *, holds: bool) -> bool:
+        """Check whether the condition with this name has held in every step for so long."""
+        if holds:
+            self._since[name] = self._earlier.get(name, self._fleet.now)
+        return holds and self._fleet.now - self._since[name] >= seconds

@@ -1,0 +1,96 @@
+"""The files of removed members, which a host erases only when their cluster is known to have all their commits.
+
+member removed ─▶ clusters/set-aside/ ─▶ a current member looks for its last hash ─▶ found: erased
+                                                                                  ├▶ not found: a problem
+                                                                                  └▶ unknown: a warning
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from pathlib import Path
+
+from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.state import Placement, State
+from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.clusters import DATA_NAME, ClusterStore
+from deploy.control.service.supervisor import Supervisor
+from deploy.control.service.wake_file import DIFFERS_NAME, read_history, read_wake_time, write_note
+from deploy.server.admin.api import Containment, fetch_containment
+from journal.errors import HistoryDiffers
+from journal.event import ChainEnd
+from journal.remote.channel import Kind
+
+logger = logging.getLogger(__name__)
+
+CHECK_SECONDS = 1.0
+_CONTAINS = Kind[tuple[str, ChainEnd], Containment]("contains")
+
+
+class SetAside:
+    """Decides on the directories that `ClusterStore.set_aside` has made."""
+
+    def __init__(self, state: State, links: Links, tasks: Tasks, store: ClusterStore, supervisor: Supervisor) -> None:
+        self._state = state
+        self._links = links
+        self._store = store
+        self._supervisor = supervisor
+        self._unknown: set[Path] = set()
+        links.serve(_CONTAINS, self._serve_contains)
+        tasks.repeat("check the files of removed members", self._check, CHECK_SECONDS)
+
+    def differing(self) -> list[Path]:
+        """Return the directories, set aside or not yet, that have commits which their clusters lack."""
+        directories = [*self._store.all_set_aside(), *map(self._store.directory, self._supervisor.unfit)]
+        return sorted(each for each in directories if (each / DIFFERS_NAME).exists())
+
+    def unknown(self) -> list[Path]:
+        """Return the directories that cannot be compared: the member crashed, or its last event is not retained."""
+        return sorted(self._unknown)
+
+    async def _check(self) -> None:
+        found, failure = self._store.all_set_aside(), None
+        self._unknown &= found.keys()
+        for directory, key in found.items():
+            if (directory / DIFFERS_NAME).exists():
+                continue  # even if the cluster is deleted, which may be a step in replacing it with this copy
+            if key in self._state.deleted:
+                await self._store.erase_set_aside(directory)
+            elif directory not in self._unknown:
+                try:
+                    await self._decide(directory, self._state.placements.get(key))
+                except Unavailable as error:
+                    failure = error
+        if failure is not None:
+            raise failure
+
+    async def _decide(self, directory: Path, placement: Placement | None) -> None:
+        note = read_history(directory) if read_wake_time(directory) != 0 else None
+        is_contained = await self._ask(placement, note.end) if note and placement else None
+        if is_contained:
+            await self._store.erase_set_aside(directory)
+        elif is_contained is None:
+            self._unknown.add(directory)
+        else:
+            await asyncio.to_thread(write_note, directory, DIFFERS_NAME, "")
+            logger.error("%s has commits that its cluster lacks. %s", directory, HistoryDiffers.next_step)
+
+    async def _ask(self, placement: Placement, end: ChainEnd) -> bool | None:
+        has_answer = False
+        for node in placement.nodes:  # the oldest member tends to retain the most
+            if node.state == "member" and self._links.can_run(node.host, placement):
+                with contextlib.suppress(Unavailable):
+                    answer = await self._links.call(node.host, _CONTAINS, (node.identifier, end))
+                    if answer.is_contained is not None:
+                        return answer.is_contained
+                    has_answer = True
+        if not has_answer:
+            raise Unavailable(f"no member of cluster {placement.key} has a quorum")
+        return None
+
+    async def _serve_contains(self, request: tuple[str, ChainEnd]) -> Containment:
+        identifier, end = request
+        async with self._supervisor.awake(identifier):
+            return await asyncio.to_thread(fetch_containment, self._store.directory(identifier) / DATA_NAME, end)

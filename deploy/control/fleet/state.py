@@ -1,0 +1,276 @@
+"""The control state of a fleet, and the copy of it that every host keeps on its disk.
+
+The state is a set of rows. Each commit has the next version, and stamps it on the rows that it changes. A deleted row
+stays with an empty body, so that a host can tell a deletion from a row that it has never heard of. A copy always equals
+the state as of some commit, so a host can catch up from any other host.
+
+A system cluster that has run from old disk images uses versions a second time. Each commit therefore also writes a
+digest of all other rows, which shows whether later rows continue a given copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import hashlib
+import sqlite3
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+from cryptography.fernet import Fernet
+
+from deploy.control.service.clusters import Cluster, Role
+from deploy.server.certificates import derive_secret
+from frontend.wire.auth.access_keys import AccessKey
+
+FILE_NAME = "fleet.db"
+GENERATION_SHIFT = 30
+"""The bits of a version above these are the Unix time at which the system cluster was founded or recovered."""
+PAGE_ROWS = 100
+DIGEST_KEY = "digest/"
+_SET_ASIDE_PREFIX = f"{FILE_NAME}.set-aside-"
+
+
+class Host(msgspec.Struct, frozen=True, kw_only=True):
+    """One `boreal serve`. Most fields repeat its settings.
+
+    Attributes:
+        name: Random, and stored in its directory, so that a host that has lost its disk returns as another one.
+        is_draining: An operator has asked for its nodes to be moved away.
+    """
+
+    name: str
+    region: str
+    zone: str
+    address: str
+    port: int
+    release: str = ""
+    nodes_max: int = 10_000
+    region_sets: tuple[tuple[str, ...], ...] = ()
+    is_draining: bool = False
+
+
+class Slot(msgspec.Struct, frozen=True):
+    """A member that a journal must have, and the cluster whose settings it uses. An empty region means any."""
+
+    region: str
+    role: Role
+    cluster: str
+
+
+class Node(msgspec.Struct, frozen=True):
+    """A node of a journal on one host. A member's state only moves forward, so an outdated repair does no harm."""
+
+    number: int
+    host: str
+    slot: Slot
+    state: Literal["joining", "member", "leaving"] = "member"
+    is_founder: bool = False
+
+    @property
+    def name(self) -> str:
+        """Return its name in the journal. The first node has the default name, so a single node can become it."""
+        return f"node-{self.number}"
+
+    @property
+    def identifier(self) -> str:
+        """Return the name of its record and its directory on its host."""
+        return self.slot.cluster if self.slot.role == "full" else f"{self.slot.cluster}-{self.number}"
+
+
+class Placement(msgspec.Struct, frozen=True):
+    """Where one journal runs. The clusters of a multi-region cluster share a journal.
+
+    Attributes:
+        journal: Its name among its nodes.
+        release: The latest release that all its members have run.
+        extras: Its gateways and storage nodes. `nodes` has only the members.
+        last_extra: The number of the latest of those. It is above those of all members, and is never used again.
+        conflict_window_seconds: The node setting, as of the journal's creation. Members with different values would
+            disagree on which transactions have committed.
+    """
+
+    journal: str
+    slots: tuple[Slot, ...]
+    nodes: tuple[Node, ...] = ()
+    last_number: int = 0
+    release: str = ""
+    extras: tuple[Node, ...] = ()
+    last_extra: int = 1000
+    conflict_window_seconds: int = 300
+
+    @property
+    def all_nodes(self) -> tuple[Node, ...]:
+        """Return the members, gateways and storage nodes."""
+        return self.nodes + self.extras
+
+    @property
+    def key(self) -> str:
+        """Return the name of its row, which `Cluster.placement` refers to."""
+        return self.slots[0].cluster
+
+
+Table = Literal["host", "cluster", "placement", "key"]
+Changes = dict[tuple[Table, str], Any]
+"""New records by table and name. None deletes one."""
+_TYPES: dict[str, type] = {"host": Host, "cluster": Cluster, "placement": Placement, "key": AccessKey}
+
+
+class Row(NamedTuple):
+    """A stored record. The key is TABLE/NAME, and the body is JSON, which is encrypted for an access key."""
+
+    version: int
+    key: str
+    body: str
+
+
+class Digest:
+    """A 64-bit hash (`value`) of a set of rows, in which a later row replaces one with the same key."""
+
+    def __init__(self, rows: Sequence[Row] = ()) -> None:
+        self.value = 0
+        self._hashes: dict[str, int] = {}
+        self.add(rows)
+
+    def add(self, rows: Sequence[Row]) -> None:
+        """Add rows, oldest first."""
+        self.value = self.value_with(rows)
+        self._hashes |= _hashes(rows)
+
+    def value_with(self, rows: Sequence[Row]) -> int:
+        """Return the value that `add` would give."""
+        value = self.value
+        for key, new in _hashes(rows).items():
+            value ^= self._hashes.get(key, 0) ^ new
+        return value
+
+
+def _hashes(rows: Sequence[Row]) -> dict[str, int]:
+    hashed = [row for row in rows if row.key != DIGEST_KEY]
+    return {row.key: int.from_bytes(hashlib.sha256("\0".join(map(str, row)).encode()).digest()[:8]) for row in hashed}
+
+
+class State:
+    """This host's copy. The constructor reads it. Failures of the disk raise `sqlite3.Error`.
+
+    Attributes:
+        version: 0 until the host has joined.
+        deleted: The names of the placements that have been deleted.
+        node_counts: The number of nodes by host.
+    """
+
+    def __init__(self, directory: Path, fleet_key: bytes) -> None:
+        self.version = 0
+        self.digest = Digest()
+        self._directory = directory
+        self.hosts: dict[str, Host] = {}
+        self.clusters: dict[str, Cluster] = {}
+        self.placements: dict[str, Placement] = {}
+        self.keys: dict[str, AccessKey] = {}
+        self.deleted: set[str] = set()
+        self.node_counts: Counter[str] = Counter()
+        self._tables: dict[str, dict[str, Any]] = dict(
+            zip(_TYPES, (self.hosts, self.clusters, self.placements, self.keys), strict=True)
+        )
+        # The secrets of access keys must not be readable in the system cluster's journal and backups.
+        self._cipher = Fernet(base64.urlsafe_b64encode(derive_secret(fleet_key, "access keys")))
+        self._thread = ThreadPoolExecutor(1)
+        self._file = sqlite3.connect(directory / FILE_NAME, check_same_thread=False)
+        self._file.executescript(
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;"
+            "CREATE TABLE IF NOT EXISTS records (version integer, key text PRIMARY KEY, body text);"
+            "CREATE INDEX IF NOT EXISTS by_version ON records (version, key)"
+        )
+        self._remember(self._read(0, "", -1))
+
+    def close(self) -> None:
+        """Close the file."""
+        self._thread.shutdown()
+        self._file.close()
+
+    def encode(self, version: int, changes: Mapping[tuple[Table, str], object]) -> list[Row]:
+        """Return the rows of a commit."""
+        rows = []
+        for (table, name), record in changes.items():
+            body = b"" if record is None else msgspec.json.encode(record)
+            rows.append(
+                Row(version, f"{table}/{name}", (self._cipher.encrypt(body) if table == "key" else body).decode())
+            )
+        return rows
+
+    async def rows_after(self, version: int, key: str, count_max: int = PAGE_ROWS) -> list[Row]:
+        """Return the rows that follow (version, key) in that order. A `count_max` of -1 means all."""
+        return await asyncio.wrap_future(self._thread.submit(self._read, version, key, count_max))
+
+    def is_continued_by(self, rows: Sequence[Row]) -> bool:
+        """Check whether the argument of `apply` comes from a state that once equaled this copy, or from a recovery."""
+        version = rows[-1].version
+        stated = [row.body for row in rows if (row.version, row.key) == (version, DIGEST_KEY)]
+        return not (stated and self.has_generation_of(version)) or stated[0] == str(self.digest.value_with(rows))
+
+    def has_generation_of(self, version: int) -> bool:
+        """Check whether a version is from the same system cluster as this copy."""
+        return version >> GENERATION_SHIFT == self.version >> GENERATION_SHIFT
+
+    async def set_aside(self, rows: Sequence[Row]) -> Path:
+        """Move this copy to another file, which is returned, and replace it with the rows of a whole state."""
+        kept = self._directory / f"{_SET_ASIDE_PREFIX}{self.digest.value:016x}"
+        await self._replace(rows, kept)
+        return kept
+
+    def all_set_aside(self) -> list[Path]:
+        """Return the files of `set_aside` that no operator has removed yet."""
+        return sorted(self._directory.glob(_SET_ASIDE_PREFIX + "?" * 16))
+
+    async def apply(self, rows: Sequence[Row]) -> None:
+        """Durably apply all rows between this copy's version and a later one, oldest first. Calls must not overlap."""
+        generation = rows[-1].version >> GENERATION_SHIFT
+        rows = [row for row in rows if row.version >> GENERATION_SHIFT == generation]
+        if (earlier := self.version >> GENERATION_SHIFT) in (0, generation):
+            await asyncio.wrap_future(self._thread.submit(self._write, rows, None))
+            self._remember(rows)
+        else:  # a recovery has stamped every row that it knew, but this copy may know more
+            await self._replace(rows, self._directory / f"{FILE_NAME}.{earlier}")
+
+    async def _replace(self, rows: Sequence[Row], kept: Path) -> None:
+        await asyncio.wrap_future(self._thread.submit(self._write, rows, kept))
+        for each in (*self._tables.values(), self.node_counts):
+            each.clear()
+        self.deleted.clear()
+        self.digest = Digest()
+        self._remember(rows)
+
+    def _read(self, version: int, key: str, count_max: int) -> list[Row]:
+        query = "SELECT * FROM records WHERE (version, key) > (?, ?) ORDER BY version, key LIMIT ?"
+        return [Row(*each) for each in self._file.execute(query, (version, key, count_max))]
+
+    def _write(self, rows: Sequence[Row], kept: Path | None) -> None:
+        """Store rows. If `kept` is given, first move all present rows to that file."""
+        with self._file:
+            if kept is not None:
+                with contextlib.closing(sqlite3.connect(kept)) as copy:
+                    self._file.backup(copy)
+                self._file.execute("DELETE FROM records")
+            self._file.executemany("REPLACE INTO records VALUES (?, ?, ?)", rows)
+
+    def _remember(self, rows: Sequence[Row]) -> None:
+        self.digest.add(rows)
+        for row in rows:
+            self.version = row.version
+            table, _, name = row.key.partition("/")
+            if (records := self._tables.get(table)) is None:
+                continue  # the digest, or a table that a later release has added
+            if isinstance(old := records.pop(name, None), Placement):
+                self.node_counts.subtract(node.host for node in old.all_nodes)
+            if row.body:
+                body = self._cipher.decrypt(row.body) if table == "key" else row.body
+                records[name] = msgspec.json.decode(body, type=_TYPES[table])
+                if table == "placement":
+                    self.node_counts.update(node.host for node in records[name].all_nodes)
+            elif table == "placement":
+                self.deleted.add(name)

@@ -1,0 +1,68 @@
+"""What the service keeps of its clusters' reports: logins in the audit log, and metrics in memory.
+
+The service adds up the counters itself. They therefore outlast a cluster's sleep, and reading them wakes nothing.
+"""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections import defaultdict
+
+from deploy.control.service.audit import LOGINS_FILE_NAME, AuditLog, Entry, Identity
+from deploy.control.service.channel import LOGINS_MAX, Activity, Login, Series
+from deploy.control.service.clusters import cluster_of
+from deploy.control.service.settings import ServiceSettings
+from frontend.wire.auth.iam import action_for
+
+SERIES_MAX = 200
+"""Limit on the counters of one cluster, and on its gauges. A tenant can raise errors with any SQLSTATE."""
+_OTHER_ERRORS: Series = ("boreal_errors_total", (("sqlstate", "other"),))
+
+
+class ClusterActivity:
+    """The reports of all clusters since the service started."""
+
+    def __init__(self, settings: ServiceSettings) -> None:
+        self._region = settings.region
+        self._audit = AuditLog(settings.directory, settings.audit_bytes_max, LOGINS_FILE_NAME)
+        self._counters: defaultdict[str, dict[Series, float]] = defaultdict(dict)
+        self._gauges: dict[str, dict[Series, float]] = {}
+
+    async def record(self, identifier: str, activity: Activity) -> None:
+        """Apply a report from the process of a cluster."""
+        counters = self._counters[identifier]
+        for series, increase in activity.increases:
+            if series not in counters and len(counters) >= SERIES_MAX and series[0] == _OTHER_ERRORS[0]:
+                series = _OTHER_ERRORS
+            if series in counters or len(counters) < SERIES_MAX or series == _OTHER_ERRORS:
+                counters[series] = counters.get(series, 0) + increase
+        self._gauges[identifier] = dict(activity.gauges[:SERIES_MAX])
+        await self._audit.write(*(self._entry(identifier, *each) for each in activity.logins[:LOGINS_MAX]))
+
+    def values(self, identifier: str, *, is_awake: bool) -> dict[Series, float]:
+        """Return a copy of a cluster's counters, with its gauges if it is awake."""
+        return self._counters.get(identifier, {}) | (self._gauges.get(identifier, {}) if is_awake else {})
+
+    def forget(self, identifier: str) -> None:
+        """Discard the metrics of a cluster that has been removed."""
+        self._counters.pop(identifier, None)
+        self._gauges.pop(identifier, None)
+
+    def _entry(self, identifier: str, login: Login, count: int) -> Entry:
+        is_known = login.principal or not login.reason
+        return Entry(
+            event_time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+            event_source="dsql.amazonaws.com",
+            event_name=action_for(login.role),
+            aws_region=self._region,
+            request_id=str(uuid.uuid4()),
+            source_address=login.address,
+            user_agent="",
+            read_only=True,
+            user_identity=Identity(arn=login.principal) if is_known else None,
+            request_parameters={"identifier": cluster_of(identifier), "role": login.role, "database": login.database},
+            error_code="AccessDenied" if login.reason else None,
+            error_message=login.reason or None,
+            event_count=count,
+        )

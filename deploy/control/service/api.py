@@ -1,0 +1,181 @@
+"""Aurora DSQL's API over HTTP.
+
+    request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
+
+Every request but those for `console.py` and `metrics.py` takes this path, including one for an unknown URL, so an
+unauthenticated caller learns nothing and every refusal is audited.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import time
+import uuid
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from typing import Protocol
+from urllib.parse import parse_qsl
+
+import msgspec
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+
+from deploy.control.service.audit import AuditLog, Entry, Identity
+from deploy.control.service.console import ServiceConsole
+from deploy.control.service.model import OPERATIONS, ApiError, Shape, decode_request, invalid
+from deploy.control.service.operations import Caller, Response
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.supervisor import Destinations
+from frontend.http.app import request_logger
+from frontend.http.connections import HttpConnections
+from frontend.http.lazy_listener import BACKLOG
+from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.sigv4 import InvalidSignature, verify_request
+from frontend.wire.tls import ServerTls
+
+logger = logging.getLogger(__name__)
+
+BODY_BYTES_MAX = 256 << 10
+BODY_SECONDS_MAX = 30.0
+DRAIN_SECONDS = 10.0
+CONNECTIONS_MAX = 512
+"""Beyond this, the longest-idle connection is closed, so that the router never runs out of file descriptors."""
+CALLS_MAX = 256
+"""How many authenticated calls may be in progress. Further ones get a ThrottlingException, which AWS's SDKs retry."""
+TEXT_LENGTH_MAX = 500
+"""Limit on text that repeats a caller's input, in error messages and in the audit log."""
+_UNKNOWN = "UnknownOperation"
+
+
+class Calls(Protocol):
+    """Carries out requests: `Operations`, or a fleet."""
+
+    @property
+    def regions(self) -> Collection[str]:
+        """Return the regions for which requests may be signed."""
+
+    async def call(self, request: Shape, caller: Caller) -> Response:
+        """Carry out a request."""
+
+
+@asynccontextmanager
+async def serve_api(
+    settings: ServiceSettings,
+    operations: Calls,
+    supervisor: Destinations,
+    sockets: Sequence[socket.socket],
+    tls: ServerTls,
+    routes: Sequence[web.RouteDef] = (),
+) -> AsyncIterator[HttpConnections]:
+    """Serve the API, the console and further `routes` on listening sockets.
+
+    Yield the connections, whose `tls` can be replaced. Leave the context before the supervisor stops.
+    """
+    connections = HttpConnections(tls, CONNECTIONS_MAX)
+    handler = _Handler(settings, operations)
+    application = web.Application(client_max_size=BODY_BYTES_MAX)
+    connections.install(application)
+    console = ServiceConsole(settings, supervisor, connections)
+    application.router.add_routes([*console.routes, *routes])
+    application.on_shutdown.append(console.close)
+    for name, (method, path, _) in OPERATIONS.items():
+        application.router.add_route(method, path, partial(handler.handle, name))
+    application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))
+    # With decompression, a few megabytes from an unauthenticated client would cost seconds of CPU time.
+    runner = web.AppRunner(
+        application, access_log=None, logger=request_logger(), shutdown_timeout=DRAIN_SECONDS, auto_decompress=False
+    )
+    await runner.setup()
+    protocols = runner.server
+    assert protocols is not None  # created by setup()
+    async with AsyncExitStack() as closing:
+        closing.push_async_callback(runner.cleanup)
+        for each in sockets:
+            listener = await asyncio.get_running_loop().create_server(
+                lambda: connections.admit(protocols()), sock=each, backlog=BACKLOG
+            )
+            closing.callback(listener.close)
+        yield connections
+
+
+class _Handler:
+    def __init__(self, settings: ServiceSettings, operations: Calls) -> None:
+        self._settings = settings
+        self._operations = operations
+        self._keys = AccessKeys(settings.access_keys_file)
+        self._audit = AuditLog(settings.directory, settings.audit_bytes_max)
+        self._call_count = 0
+        self._turn = asyncio.Lock()
+
+    async def handle(self, name: str, request: web.Request) -> web.Response:
+        authorization = request.headers.get("Authorization", "")
+        signed_for = (region for region in self._operations.regions if f"/{region}/dsql/" in authorization)
+        entry = Entry(
+            event_time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+            event_source="dsql.amazonaws.com",
+            event_name=name,
+            aws_region=next(signed_for, self._settings.region),
+            request_id=str(uuid.uuid4()),
+            source_address=request.remote or "",
+            user_agent=_bounded(request.headers.get("User-Agent", "")),
+            read_only=request.method == "GET",
+            request_parameters={"path": _bounded(request.path)},
+        )
+        status, headers = 200, {"x-amzn-RequestId": entry.request_id}
+        try:
+            response = await self._call(name, request, entry)
+            entry.response_elements = None if entry.read_only else response
+        except Exception as caught:
+            error = _as_api_error(caught, entry)
+            entry.error_code = headers["x-amzn-ErrorType"] = error.name
+            entry.error_message = _bounded(str(error))
+            status, response = error.status, {"message": entry.error_message, **error.members}
+        await self._audit.write(entry)
+        body = msgspec.json.encode(response)
+        return web.Response(status=status, body=body, headers=headers, content_type="application/json")
+
+    async def _call(self, name: str, request: web.Request, entry: Entry) -> Response:
+        """Carry out a call, and add its caller and its parameters to the audit entry as they become known."""
+        if self._settings.api_uses_tls and not request.secure:
+            raise ApiError("AccessDeniedException", "TLS is required: use an endpoint URL that starts with https://")
+        try:
+            body = await asyncio.wait_for(request.read(), BODY_SECONDS_MAX)
+        except web.HTTPRequestEntityTooLarge:
+            raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
+        except (OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError):  # the last: the client has left
+            raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
+        key = verify_request(request.method, request.raw_path, request.headers, body, self._keys, entry.aws_region)
+        entry.user_identity = Identity(key.id, key.principal, key.account)
+        if name == _UNKNOWN:
+            raise invalid(f"{request.method} {request.path} is not an operation of this API", "unknownOperation")
+        # The signature takes a plus sign literally, unlike a form.
+        query = parse_qsl(request.raw_path.partition("?")[2].replace("+", "%2B"), keep_blank_values=True)
+        entry.request_parameters = decoded = decode_request(name, request.match_info, query, body)
+        if self._call_count >= CALLS_MAX:
+            raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
+        self._call_count += 1
+        try:
+            async with self._turn:  # one call starts per iteration, or hundreds of large policies would stall routing
+                await asyncio.sleep(0)
+            return await self._operations.call(
+                decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships)
+            )
+        finally:
+            self._call_count -= 1
+
+
+def _as_api_error(error: Exception, entry: Entry) -> ApiError:
+    if isinstance(error, ApiError):
+        return error
+    if isinstance(error, InvalidSignature):
+        return ApiError(error.code, str(error))
+    logger.error("%s failed (request %s)", entry.event_name, entry.request_id, exc_info=error)
+    return ApiError("InternalServerException", f"the call failed: see request {entry.request_id} in the service's log")
+
+
+def _bounded(text: str) -> str:
+    """Shorten text, and replace the surrogates that aiohttp makes of invalid UTF-8."""
+    return text[:TEXT_LENGTH_MAX].encode(errors="replace").decode()

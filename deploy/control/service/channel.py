@@ -1,0 +1,207 @@
+"""The messages between the service and its processes (`frontend.offload.channel`).
+
+    service ──a socket──▶ fork server ──fork──▶ a process that reads `Start` from that socket
+    service ──Client, PeerSocket, Wake, Sleep, …, end of file──▶ cluster ──Forked, Status, Stopping, Stopped──▶ service
+
+End of file asks a cluster to stop, and tells the service that the process has exited. A tenant may have taken over
+its cluster, so the service validates what a cluster sends, and never unpickles it.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Annotated, Literal, get_args
+
+import msgspec
+
+from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
+from deploy.server.config import Config
+from deploy.server.confinement import Confinement
+from frontend.offload.channel import PICKLE, Codec
+from frontend.wire.handover import Client as Client
+from journal.settings import AppliedBy
+
+BUSY_SHARES = (0.3, 0.7)
+"""A gateway retires if the serving ones are less busy than the first on average, and one is added above the second."""
+Demand = Literal["starting", "active", "ending", "none"]
+Time = Annotated[float, msgspec.Meta(ge=0)]  # which excludes NaN
+Label = Annotated[str, msgspec.Meta(max_length=200)]
+MESSAGE_BYTES_MAX = 16 << 20
+
+
+class Start(msgspec.Struct, frozen=True):
+    """Run a node. This is the first message to a new process.
+
+    Attributes:
+        has_demand: False if the node starts only because others hold it.
+        due_at: When the node's previous process expected work, on the monotonic clock.
+        stopped_at, applied_by: See `ReplicaSettings`.
+        confinement: None unless accounts are isolated.
+    """
+
+    config: Config
+    number: int
+    idle_seconds: float
+    has_demand: bool = True
+    due_at: float = math.inf
+    stopped_at: float = math.inf
+    streams: StreamOrders = StreamOrders()
+    confinement: Confinement | None = None
+    applied_by: AppliedBy = ()
+
+
+class PeerSocket(msgspec.Struct, frozen=True):
+    """Serve the attached socket of another node, from which nothing has been read. The node may still be starting."""
+
+
+class Wake(msgspec.Struct, frozen=True):
+    """End a pause, and take up demand if it is a caller that needs the node and not a hold."""
+
+    has_demand: bool
+
+
+class Cancel(msgspec.Struct, frozen=True):
+    """A client's CancelRequest."""
+
+    process_id: int
+    secret: int
+
+
+class Reload(msgspec.Struct, frozen=True):
+    """Load the server certificate again."""
+
+
+class Sleep(msgspec.Struct, frozen=True):
+    """Stop, unless `Status.sleep_at` has changed from this value. The service sends no client until it knows which.
+
+    A node with peers or sessions refuses and ends its demand first. Without demand, a node with sessions pauses.
+    """
+
+    sleep_at: float
+
+
+class Forked(msgspec.Struct, frozen=True):
+    """The first message of a process."""
+
+    pid: int
+
+
+class StorageState(msgspec.Struct, frozen=True):
+    """A storage node as a member sees it. It `is_complete` if it answers, and its region has all its replicas."""
+
+    replica_count: int = 0
+    is_reachable: bool = False
+    is_draining: bool = False
+    is_complete: bool = False
+
+
+class NodeLoad(msgspec.Struct, omit_defaults=True):
+    """What the fleet scales a cluster by. Only members report the last three fields.
+
+    Attributes:
+        busy: The share of its time, from 0 to 1, in which the node has run or waited for a core.
+        is_ready: It can commit, and read all tables.
+        active_count: Its clients, without the sessions that have been idle since the last report.
+        size_bytes: The approximate size of all tables and indexes.
+        uses_columns: It has recently run an analytic query on columns.
+        storage: The storage nodes in the range map, by name.
+    """
+
+    busy: float = 0.0
+    client_count: int = 0
+    is_ready: bool = False
+    active_count: int = 0
+    size_bytes: int = 0
+    uses_columns: bool = False
+    storage: dict[str, StorageState] = {}
+
+
+class Status(msgspec.Struct, frozen=True):
+    """The cluster is ready. Sent after every change, and regularly as a heartbeat.
+
+    Attributes:
+        sleep_at: When the cluster's idle time ends, on the monotonic clock. None while it is in use or has work to do.
+        private_bytes: The memory that the process and its forked workers do not share with other clusters.
+        is_refusal: This is the answer to `Sleep`: the cluster stays awake.
+        demand: Whether the node needs its peers. While that is starting, it waits for them and takes no clients.
+            While it is ending, the node makes its last commits.
+        is_paused: The node has only idle sessions, and does nothing until one of them or the service sends something.
+    """
+
+    sleep_at: Time | None
+    private_bytes: int
+    is_refusal: bool = False
+    demand: Demand = "active"
+    is_paused: bool = False
+    load: NodeLoad | None = None
+
+
+class Login(msgspec.Struct, frozen=True):
+    """A login, which was refused if it has a `reason`. What is unknown is empty."""
+
+    role: str
+    database: str
+    address: str
+    principal: str
+    reason: str
+
+
+LOGINS_MAX = 1000
+COUNTERS = {
+    "boreal_transactions": "counter",
+    "boreal_errors": "counter",
+    "boreal_lock_waits": "counter",
+    "boreal_dpus": "counter",
+    "boreal_statement_read_bytes": "counter",
+    "boreal_statement_written_bytes": "counter",
+    "boreal_commit_seconds": "histogram",
+}
+GAUGES = ("boreal_sessions", "boreal_transactions_open", "boreal_memory_used_bytes", "boreal_view_file_bytes")
+Series = tuple[Label, Annotated[tuple[tuple[Label, Label], ...], msgspec.Meta(max_length=8)]]
+"""The name of a time series, and the names and values of its labels."""
+
+
+class Activity(msgspec.Struct, frozen=True):
+    """What has happened in a cluster since its previous `Activity`.
+
+    Attributes:
+        logins: At most `LOGINS_MAX` distinct logins, and how often each has occurred.
+        increases, gauges: By how much the `COUNTERS` have risen, and the current values of the `GAUGES`.
+    """
+
+    logins: list[tuple[Login, int]]
+    increases: list[tuple[Series, float]]
+    gauges: list[tuple[Series, float]]
+
+
+class Stopping(msgspec.Struct, frozen=True):
+    """The cluster takes no more clients."""
+
+
+class Locked(msgspec.Struct, frozen=True):
+    """The node cannot start, because its KMS key is inaccessible."""
+
+
+class Stopped(msgspec.Struct, frozen=True):
+    """The cluster has stopped cleanly. It must be woken at the Unix time `wake_at`, unless that is None."""
+
+    wake_at: Time | None
+
+
+Message = (
+    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep
+    | Forked | Status | Activity | Stopping | Locked | Stopped
+    | StreamOrders | Grant | StreamReport | GrantWanted
+)  # fmt: skip
+_FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind is not Start}
+
+
+def _decode_from_cluster(body: bytes) -> object:
+    name, fields = msgspec.msgpack.decode(body, type=tuple[Label, msgspec.Raw])
+    if name not in _FROM_CLUSTER:
+        raise ValueError(f"there is no message {name!r}")
+    return msgspec.msgpack.decode(fields, type=_FROM_CLUSTER[name])
+
+
+SERVICE_CODEC = Codec(PICKLE.encode, _decode_from_cluster, MESSAGE_BYTES_MAX)
+CLUSTER_CODEC = Codec(lambda message: msgspec.msgpack.encode((type(message).__name__, message)), PICKLE.decode)

@@ -1,0 +1,188 @@
+"""A client of the service's API, for the command line. It signs requests as AWS's SDKs do."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import re
+import shlex
+import ssl
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, urlencode, urlsplit
+
+import msgspec
+
+from deploy.control.service.model import OPERATIONS
+from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
+from deploy.server.data_directory import holder
+from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.iam import action_for
+from frontend.wire.auth.policies import InvalidPolicy
+from frontend.wire.auth.sigv4 import create_token, sign_request
+from journal.errors import BorealError
+
+SECONDS_MAX = 60.0
+_START_HINT = (
+    "Start the service with `boreal serve`. If it is running, name its directory with --data DIR, or export the "
+    "variables that it printed."
+)
+_KEY_HINT = "Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. `boreal access-key list` shows the keys."
+_CA_HINT = "Name the service's tls/ca.pem in AWS_CA_BUNDLE, and use a host name that its certificate lists."
+_HINTS_BY_PHRASE = {
+    "has deletion protection": "Add --force to turn it off and delete the cluster.",
+    "bypassPolicyLockoutSafetyCheck": "Correct the policy, or add --allow-lockout.",
+    "has no stream": "`boreal service list-streams` shows the streams of a cluster.",
+    "has no policy": "`boreal service put-cluster-policy` gives it one.",
+    "unsupported policy": InvalidPolicy.next_step,
+}
+_HINTS = {
+    403: _KEY_HINT,
+    404: "`boreal service list-clusters` shows the clusters of your account. For another region, add --region.",
+    409: "Look at the cluster with `boreal service get-cluster`, and try again.",
+    500: "Check the log of `boreal serve`.",
+}
+
+
+class ServiceError(BorealError):
+    """The service cannot be reached, or has refused a call. `code` is the API's name for the error, or ""."""
+
+    sqlstate = "08000"
+
+    def __init__(self, message: str, hint: str, code: str = "") -> None:
+        super().__init__(message)
+        self.next_step = hint
+        self.code = code
+
+
+@dataclass(frozen=True)
+class ServiceClient:
+    """The addresses of a service, and the access key to call it with.
+
+    Attributes:
+        api_ca_file: PEM file with the CAs for the API, if they differ from those for the clusters.
+    """
+
+    addresses: Addresses
+    key_id: str
+    secret: str = field(repr=False)
+    api_ca_file: str = ""
+
+    @classmethod
+    def find(cls, directory: Path | None) -> ServiceClient:
+        """Find the service in `directory`, else in AWS's environment variables, else in the default directory.
+
+        Raises:
+            ServiceError: No service is running there, or there is no key.
+        """
+        url = _variable("AWS_ENDPOINT_URL_DSQL")
+        if directory is not None or not url:
+            return cls._in_directory(directory or Path(ServiceSettings().data_directory))
+        key_id, secret, port = _variable("AWS_ACCESS_KEY_ID"), _variable("AWS_SECRET_ACCESS_KEY"), _variable("PGPORT")
+        if not key_id or not secret:
+            raise ServiceError("AWS_ENDPOINT_URL_DSQL is set, but there is no access key", _KEY_HINT)
+        ca_file = _variable("PGSSLROOTCERT", "AWS_CA_BUNDLE", "SSL_CERT_FILE")
+        addresses = Addresses(
+            api_url=url,
+            region=_variable("AWS_REGION", "AWS_DEFAULT_REGION") or ServiceSettings().region,
+            pg_address=_variable("PGHOSTADDR"),
+            pg_port=int(port) if port.isdecimal() else ServiceSettings().pg_port,
+            ca_file="" if ca_file == "system" else ca_file,
+            zone=_variable("CLUSTER_ZONE"),
+        )
+        return cls(addresses, key_id, secret, _variable("AWS_CA_BUNDLE", "SSL_CERT_FILE"))
+
+    @classmethod
+    def _in_directory(cls, directory: Path) -> ServiceClient:
+        """Use the key that AWS_ACCESS_KEY_ID names if it is the service's, or else its oldest unrestricted key."""
+        if not directory.is_dir() or holder(directory) is None or not (directory / ADDRESSES_NAME).exists():
+            raise ServiceError(f"no service is running in {directory}", _START_HINT)
+        addresses = msgspec.json.decode((directory / ADDRESSES_NAME).read_bytes(), type=Addresses)
+        keys = AccessKeys(directory / ACCESS_KEYS_NAME).all()
+        named = [key for key in keys if key.id == _variable("AWS_ACCESS_KEY_ID")]
+        for key in named or [key for key in keys if key.revoked_at is None and {"*", "dsql:*"} & set(key.actions)]:
+            return cls(addresses, key.id, key.secret)
+        create = shlex.join(["boreal", "access-key", "create", "NAME", "--data", str(directory)])
+        raise ServiceError(f"{directory} has no access key for dsql:*", f"Create one with `{create}`.")
+
+    def in_region(self, region: str | None) -> ServiceClient:
+        """Return a client for another region of the same fleet, or this one if `region` is None."""
+        if region is None:
+            return self
+        zone = self.addresses.zone.replace(f"dsql.{self.addresses.region}.", f"dsql.{region}.", 1)
+        return replace(self, addresses=msgspec.structs.replace(self.addresses, region=region, zone=zone))
+
+    def call(self, name: str, **members: object) -> dict[str, Any]:
+        """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
+        method, template, _ = OPERATIONS[name]
+        given = {member: value for member, value in members.items() if value is not None}
+        for member in given.keys() & {"identifier", "clusterIdentifier"}:
+            given[member] = cluster_id(str(given[member]))
+        path = re.sub(r"\{(\w+)\}", lambda found: quote(str(given.pop(found[1])), safe=""), template)
+        body = msgspec.json.encode(given) if method == "POST" else b""
+        if given and not body:
+            query = {
+                member if member == "tagKeys" else re.sub("([A-Z])", r"-\1", member).lower(): value
+                for member, value in given.items()
+            }
+            path += "?" + urlencode(query, doseq=True, quote_via=quote)
+        url = self.addresses.api_url.rstrip("/")
+        try:
+            headers = sign_request(self.key_id, self.secret, self.addresses.region, method, url + path, body)
+            with closing(self._connect()) as connection:
+                connection.request(method, urlsplit(url).path + path, body, headers)
+                response = connection.getresponse()
+                content = msgspec.json.decode(response.read(), type=dict[str, Any])
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            hint = _CA_HINT if isinstance(error, ssl.SSLCertVerificationError) else _START_HINT
+            raise ServiceError(f"no valid response from the API at {url}: {error}", hint) from error
+        if response.status != 200:
+            code = response.getheader("x-amzn-ErrorType", "")
+            hint = _HINTS.get(response.status, "docs/reference/api.md describes each operation and its limits.")
+            message = f"{code}: {content.get('message')}"
+            hint = next((text for phrase, text in _HINTS_BY_PHRASE.items() if phrase in message), hint)
+            raise ServiceError(message, hint, code)
+        return content
+
+    def endpoint(self, name: str) -> str:
+        """Return the host name of a cluster, even if the key may only log in. Raise ServiceError."""
+        try:
+            return str(self.call("GetCluster", identifier=name)["endpoint"])
+        except ServiceError as error:
+            zone = self.addresses.zone or name.partition(".")[2]
+            if error.code != "AccessDeniedException" or not zone:
+                raise
+            return f"{cluster_id(name)}.{zone}"
+
+    def token(self, endpoint: str, role: str, seconds: int = 900) -> str:
+        """Create the password for a role of the cluster at `endpoint`."""
+        return create_token(self.key_id, self.secret, self.addresses.region, endpoint, action_for(role), seconds)
+
+    def _connect(self) -> http.client.HTTPConnection:
+        parts = urlsplit(self.addresses.api_url)
+        if parts.scheme == "http":
+            return http.client.HTTPConnection(parts.netloc, timeout=SECONDS_MAX)
+        if parts.scheme != "https":
+            raise ValueError("the URL must start with http:// or https://")
+        context = ssl.create_default_context(cafile=self.api_ca_file or self.addresses.ca_file or None)
+        return http.client.HTTPSConnection(parts.netloc, timeout=SECONDS_MAX, context=context)
+
+
+def cluster_id(name: str) -> str:
+    """Return the ID in a cluster's ID, endpoint or ARN. Raise ServiceError if `name` is none of these."""
+    found = re.fullmatch(r"(?:arn:.*:cluster/)?([a-z0-9]{26})(?:\..+)?", name)
+    if found is None:
+        raise ServiceError(f"{name!r} is not the ID, endpoint or ARN of a cluster", _HINTS[404])
+    return found[1]
+
+
+def region_of(name: str) -> str | None:
+    """Return the region in an endpoint or an ARN, or None for any other name."""
+    found = re.match(r"arn:[^:]*:dsql:([a-z0-9-]+):|[^.]+\.dsql\.([a-z0-9-]+)\.", name)
+    return found and (found[1] or found[2])
+
+
+def _variable(*names: str) -> str:
+    return next(filter(None, map(os.environ.get, names)), "")

@@ -1,0 +1,411 @@
+"""The process of one cluster: a node that gets its clients from the service and tells it when it may sleep.
+
+A cluster is idle while no session is in use and no job or webhook is due soon. Only sessions restart its idle time, so
+unauthenticated connections cannot keep it awake. It goes to sleep when the service asks (`Sleep`). By then it has
+received every client that the service will send, so it only has to wait for those that are still logging in, for at
+most `authentication_seconds`. If one of them succeeds, the cluster stays awake.
+
+A node with peers is asked twice. The first `Sleep` ends its demand: while its peers are still held, it commits what it
+would commit at a stop, and lets them catch up. The second comes when no other node holds it, and needs no quorum.
+
+    demand:  active ──Sleep──▶ ending ──▶ none ──Wake, input, due work──▶ starting ──quorum──▶ active
+                                           └──Sleep──▶ exit, or pause if there are sessions
+
+Idle sessions do not keep a node awake. It pauses instead of exiting: it blocks its event loop, which Raft cannot tell
+from SIGSTOP. The thread that watches the KMS key continues. Sessions are not read until demand is active again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import signal
+import time
+from collections.abc import Coroutine, Iterator
+from pathlib import Path
+from typing import NoReturn
+
+import uvloop
+
+from deploy.control.service.activity_reporter import ActivityReporter
+from deploy.control.service.channel import (
+    Cancel,
+    Client,
+    Demand,
+    Locked,
+    PeerSocket,
+    Reload,
+    Sleep,
+    Start,
+    Status,
+    Stopped,
+    Stopping,
+    Wake,
+)
+from deploy.control.service.idle_sessions import IdleSessions
+from deploy.control.service.node_load import LoadMeter
+from deploy.control.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
+from deploy.control.service.stream_agent import StreamAgent
+from deploy.control.service.streams import Grant, StreamOrders
+from deploy.control.service.wake_file import (
+    DIFFERS_NAME,
+    LOST_NAME,
+    POSITION_NAME,
+    HistoryNote,
+    write_history,
+    write_jobs,
+    write_lag,
+    write_note,
+    write_position,
+    write_wake_time,
+)
+from deploy.server.data_directory import lock, wait_until_free
+from deploy.server.keys.fscrypt import remove_key
+from deploy.server.keys.kms import KeyInaccessible
+from deploy.server.node.process import prepare_process, tune_garbage_collection, unlock_data
+from deploy.server.node.server import Node
+from frontend.offload.channel import Channel
+from frontend.wire.listener import Listener
+from journal.errors import BorealError, DirectoryLost, HistoryDiffers, MemberRemoved
+from journal.feeds.base_transfer import BaseReceived
+from journal.log.segment import release_unused_space
+from journal.runtime.host import SystemDisk
+from journal.system import private_bytes
+
+logger = logging.getLogger(__name__)
+
+HEARTBEAT_SECONDS = 2.0
+POLL_SECONDS = (0.01, 0.25)
+"""The (minimum, maximum) interval at which the process checks whether it is idle."""
+LINGER_SECONDS = 10.0
+"""A cluster that nothing logs in to sleeps after this time, and one whose work is due within it stays awake."""
+LOGIN_SECONDS = 4.0
+"""How long after the start, or after a new connection has logged in, clients wait for a slot instead of evicting."""
+LOCK_SECONDS_MAX = 5.0
+"""How long to wait for a killed predecessor to release the data directory."""
+PAUSED_SECONDS_MAX = 30.0
+"""The interval at which a paused node runs its timers and signal handlers, and sends a heartbeat."""
+TAKEOVER_SECONDS = 8.0
+"""How long a member with jobs keeps its demand. A new leader lets no node run them until old leases have ended."""
+OOM_SCORE_ADJUSTMENT = 500
+
+
+def run_cluster(start: Start, channel: Channel) -> NoReturn:
+    """Run a cluster in this newly forked process until it sleeps or is stopped, and exit."""
+    prepare_process(start.config, cluster=start.config.cluster_id)
+    with contextlib.suppress(OSError):  # a sandbox may forbid it
+        # When memory runs out, the kernel should kill one cluster and not the service with all of them.
+        Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))
+    uvloop.run(_run(start, channel))
+
+
+async def _run(start: Start, channel: Channel) -> NoReturn:
+    data = Path(start.config.node.data_directory)
+    try:
+        write_wake_time(data.parent, 0.0)
+        data.mkdir(exist_ok=True)
+        await asyncio.to_thread(wait_until_free, data, LOCK_SECONDS_MAX)
+        unlock_data(start.config)
+        # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
+        os.chdir(data)
+        config = start.config.replace(pg_socket_directory=f"/proc/{os.getpid()}/cwd")
+        network = HostedNetwork()
+        node = Node(config, hosted_as=start.number, network=network)
+        process = _ClusterProcess(node, channel, start, network)  # the node needs its peers to start
+        if start.has_demand:
+            node.hasten_election()
+        with _noting_rejection(node, data.parent):
+            await node.start(start.stopped_at, start.applied_by)
+            if len(config.node.members) > 1 and config.node.is_member and node.replica.membership.is_alone:
+                raise HistoryDiffers("this member's files are from before its cluster was replicated")
+            reporter = ActivityReporter(node, channel)
+            tune_garbage_collection()
+            due_seconds = await process.serve()
+        wake_at = time.time() + due_seconds if due_seconds < math.inf else None
+        await node.stop(has_quorum=(process.must_stop and node.has_joined) or not config.node.members)
+        await reporter.finish()
+        with lock(data):
+            for log in ("raft", "events") if config.node.is_member else ():
+                release_unused_space(SystemDisk(), str(data / "journal" / log))
+        # Nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user.
+        if config.encryption.kms_key:
+            os.chdir("/")
+            remove_key(data)
+        _note_history(node)
+        write_position(data.parent, node.journal.position)
+        write_wake_time(data.parent, wake_at)
+    except BaseReceived:  # the next process installs the tables that another member has sent
+        wake_at = time.time()
+    except Exception as error:
+        logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))
+        if isinstance(error, KeyInaccessible):
+            channel.offer(Locked())
+        os._exit(1)
+    channel.offer(Stopped(wake_at))
+    os._exit(0)
+
+
+def _note_history(node: Node) -> None:
+    if node.config.node.members and node.config.node.is_member:
+        note = HistoryNote(node.replica.events.end, node.replica.histories.applied)
+        write_history(Path(node.config.node.data_directory).parent, note)
+
+
+@contextlib.contextmanager
+def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
+    """If the other members reject this one for good, leave the notes by which the fleet decides on its files."""
+    try:
+        yield
+    except HistoryDiffers:
+        write_note(directory, DIFFERS_NAME, "")
+        raise
+    except (DirectoryLost, MemberRemoved) as error:
+        if isinstance(error, DirectoryLost):
+            write_note(directory, LOST_NAME, "")
+        if node.replica.events.position == node.journal.position:
+            _note_history(node)
+            write_note(directory, POSITION_NAME, None)
+            write_wake_time(directory, time.time())
+        raise
+
+
+class _ClusterProcess:
+    """Connects a node to the service."""
+
+    def __init__(self, node: Node, channel: Channel, start: Start, network: HostedNetwork) -> None:
+        self._node = node
+        self._channel = channel
+        self._network = network
+        self._streams = StreamAgent(channel, start.streams)
+        self._has_peers = bool(node.config.node.members)
+        self._idle_seconds = start.idle_seconds
+        self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
+        self._idle_until = self._active_at = self._takeover_began = 0.0
+        self._sessions = IdleSessions(node, self._take_demand)
+        self._due_at = start.due_at
+        self._demand: Demand = "active" if start.has_demand else "none"
+        self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
+        self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = 0
+        self._login_at = time.monotonic()
+        self._leader_name: str | None = None
+        self._asked: Sleep | None = None
+        self.must_stop = self._must_reload = self._has_started = False
+        self._changed = asyncio.Event()
+        self._receiving = asyncio.create_task(self._receive())
+        self._receiving.add_done_callback(lambda _: self._stop())
+
+    @property
+    def _listener(self) -> Listener:
+        assert self._node.listener is not None
+        return self._node.listener
+
+    async def serve(self) -> float:
+        """Serve until it is time to stop, and return the seconds after which the cluster must run again.
+
+        Raises:
+            BorealError: The node has failed.
+        """
+        node, listener, loop = self._node, self._node.listener, asyncio.get_running_loop()
+        self._login_at = self._takeover_began = time.monotonic()
+        self._idle_until = self._login_at + self._linger_seconds
+        self._has_started = True
+        loop.add_signal_handler(signal.SIGTERM, self._stop)
+        loop.add_signal_handler(signal.SIGHUP, node.reload)
+        self._streams.start(node.sql)
+        sent: Status | None = None
+        private_bytes, heartbeat_at = 0, 0.0
+        meter, load = LoadMeter(node), None
+        shortest, longest = POLL_SECONDS
+        while not self.must_stop and node.fatal is None:
+            if self._must_reload:
+                self._must_reload = False
+                node.reload()
+            sleep_at = self._sleep_at()
+            self._finish_transition()
+            is_paused = False
+            is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
+            if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
+                if not self._sessions and (self._demand == "none" or not self._has_peers):
+                    break
+                is_refusal, is_paused = True, self._demand == "none"
+                if self._demand == "active":
+                    self._begin_transition("ending", self._end_demand())
+            if time.monotonic() >= heartbeat_at:
+                private_bytes, heartbeat_at, sent = self._memory_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
+                load = meter.measure()
+            status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused, load)
+            if (status != sent or is_refusal) and self._channel.offer(status):
+                sent = status
+                if is_refusal:
+                    self._asked = None
+                if is_paused:
+                    await self._pause()
+                    continue
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(shortest if self._asked else min(shortest + self._idle_seconds, longest)):
+                    await self._changed.wait()
+            self._changed.clear()
+        self._channel.offer(Stopping())
+        if node.fatal is not None:
+            raise node.fatal
+        if self._receiving.done():
+            self._receiving.result()  # raises the error that ended the task, if there was one
+        self._note_jobs()
+        # A transaction that commits during the drain may leave work behind, and members may lack the last commits.
+        if self._demand != "none" and (self._sessions or self._has_peers):
+            return 0.0
+        return self._due_seconds()
+
+    @property
+    def _has_jobs(self) -> bool:
+        return self._has_peers and self._node.sql is not None and self._node.sql.has_jobs
+
+    def _note_jobs(self) -> None:
+        if self._has_peers:
+            write_jobs(Path(self._node.config.node.data_directory).parent, has_jobs=self._has_jobs)
+
+    def _take_demand(self) -> None:
+        if self._demand in ("starting", "active"):
+            return
+        self._idle_until = time.monotonic() + self._linger_seconds
+        self._takeover_began = time.monotonic()
+        self._node.hasten_election()
+        if self._transition is not None:
+            self._transition.cancel()
+        if self._demand == "none" and self._node.listener is not None:
+            self._begin_transition("starting", self._start_demand())
+        else:
+            self._demand, self._transition = "active", None
+        self._changed.set()
+
+    def _begin_transition(self, demand: Demand, work: Coroutine[None, None, None]) -> None:
+        self._demand, self._transition = demand, asyncio.create_task(work)
+        self._transition.add_done_callback(lambda _: self._changed.set())
+
+    def _finish_transition(self) -> None:
+        if self._transition is not None and self._transition.done():
+            self._transition.result()
+            self._transition = None
+            if self._demand == "ending":
+                self._demand = "none"
+                self._sessions.stop_reading()
+            else:
+                self._demand, self._idle_until = (
+                    "active",
+                    max(self._idle_until, time.monotonic() + self._linger_seconds),
+                )
+                self._sessions.resume_reading()
+
+    async def _start_demand(self) -> None:
+        node = self._node
+        if self._has_peers and node.member is not None and node.services is not None:
+            await wait_for_quorum(node.member)
+            await node.services.region.join()
+
+    async def _end_demand(self) -> None:
+        node = self._node
+        if node.sql is not None:
+            await node.sql.commit_local_state()
+        if self._has_peers:
+            is_replicated = await wait_for_members(node.journal)
+            write_lag(Path(node.config.node.data_directory).parent, has_lagging_peers=not is_replicated)
+            # The others learn from a heartbeat that the last entries are committed, and notify their listeners.
+            await asyncio.sleep(2 * node.config.consensus.heartbeat_ms / 1000)
+
+    async def _pause(self) -> None:
+        node = self._node
+        self._note_jobs()
+        if self._noted_position != node.journal.position:
+            self._noted_position = node.journal.position
+            _note_history(node)
+        node.loop_waiting.stop()
+        self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
+        node.replica.consensus.awaken()
+        await asyncio.sleep(0)  # the event loop's clock advances only between iterations
+        node.loop_waiting.start()
+
+    def _due_seconds(self) -> float:
+        """Return the time until work is due. A node whose peers have left remembers what it knew before."""
+        node, now = self._node, time.monotonic()
+        is_led = node.journal.leader_name not in (None, node.journal.name)
+        if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
+            self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
+        return max(self._due_at - now, 0.0)
+
+    def _stop(self) -> None:
+        self.must_stop = True
+        self._changed.set()
+
+    def _memory_bytes(self) -> int:
+        """Return the private memory of this process and its forked workers."""
+        workers = self._node.services.workers.running if self._node.services is not None else ()
+        # Pages that are shared with a worker are private to neither process, so the earlier figure remains valid.
+        self._own_bytes = max(private_bytes(os.getpid()), self._own_bytes if workers else 0)
+        return self._own_bytes + sum(private_bytes(worker.process.pid) for worker in workers)
+
+    def _sleep_at(self) -> float | None:
+        admitted_count, now = self._node.login_count, time.monotonic()
+        has_readers = self._node.http is not None and self._node.http.has_sessions
+        has_logins, self._admitted_count = admitted_count != self._admitted_count, admitted_count
+        # Further requests on an HTTP connection free no slot, so they must not prolong the wait for one.
+        first_count = admitted_count - (self._node.http.repeated_login_count if self._node.http is not None else 0)
+        if first_count != self._first_login_count:
+            self._first_login_count, self._login_at = first_count, now
+        if self._sessions.were_active() or has_logins or has_readers:
+            self._take_demand()
+            self._active_at, self._idle_until = now, now + self._idle_seconds
+        if self._leader_name != self._node.journal.leader_name:
+            self._leader_name, self._takeover_began = self._node.journal.leader_name, now
+        # A short gap between two statements must not let another cluster evict this one.
+        is_in_use = self._node.has_sessions and now <= self._active_at + self._linger_seconds
+        is_in_use |= self._demand == "active" and now < self._takeover_began + TAKEOVER_SECONDS and self._has_jobs
+        if is_in_use or self._demand == "starting" or self._due_seconds() <= self._linger_seconds:
+            self._take_demand()
+            return None
+        return self._idle_until
+
+    async def _wait_for_login_slot(self) -> None:
+        """Wait while all slots for unauthenticated connections are taken, but only as long as logins succeed.
+
+        The clients that have waited for a wake-up arrive together, and must not evict each other. A flood of
+        connections that never log in must, or it would block the channel. An HTTP client may take two slots.
+        """
+        pending = self._listener.pending_connections
+        while 2 * len(pending) >= pending.count_max and time.monotonic() < self._login_at + LOGIN_SECONDS:  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(POLL_SECONDS[0])
+
+    async def _receive(self) -> None:
+        while True:
+            message, client = await self._channel.receive()
+            match message:
+                case None:
+                    if not (self._has_started or self._node.config.node.is_member):
+                        os._exit(0)  # it would wait a minute for members that may be gone, and has nothing to save
+                    return
+                case PeerSocket() if client is not None:
+                    self._network.adopt(client)
+                case Wake(has_demand=True):
+                    self._take_demand()
+                case _ if client is not None and self._node.listener is None:
+                    logger.error("a client was passed to a node that runs no SQL")
+                    client.close()
+                case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
+                    await self._wait_for_login_slot()
+                    try:
+                        await self._node.adopt(client, message)
+                    except OSError as error:
+                        logger.info("a client left before it could be served: %s", error)
+                        client.close()
+                case Cancel() if self._node.listener is not None:
+                    self._listener.registry.cancel(message.process_id, message.secret)
+                case StreamOrders() | Grant():
+                    self._streams.receive(message)
+                case Reload():
+                    self._must_reload = True  # the node may still be starting
+                    self._changed.set()
+                case Sleep():
+                    self._asked = message
+                    self._changed.set()

@@ -1,0 +1,420 @@
+"""The durable record of each cluster of the service.
+
+    DIR/clusters/ID/cluster.json   the record, which is the only source of truth
+                    policy.json    the record's policy alone, for the cluster's process; empty if there is none
+                    wake-at        when the cluster must run again (`wake_file.py`)
+                    data/          the node's data directory; a cluster that has never been awake has none
+    DIR/clusters/set-aside/        the directories of removed members (`deploy.control.fleet.set_aside`)
+    DIR/reserve                    disk space that is given up so that a cluster can be deleted when the disk is full
+
+Every change takes effect with one rename, and is durable before it is visible. Directories are built and removed under
+a name that ends in `.tmp`, so a crash leaves either a whole cluster or something that the next start can delete.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import errno
+import logging
+import math
+import os
+import secrets
+import shutil
+import time
+import weakref
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+
+from deploy.control.service.isolation import DATA_NAME as DATA_NAME
+from deploy.control.service.isolation import Isolation
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.streams import Stream, StreamOrders
+from deploy.control.service.wake_file import read_wake_time
+from deploy.server.config import Config, ConfigError, MemberSetting
+from deploy.server.confinement import user_of_cluster
+from journal.durable_files import fsync_directory
+
+logger = logging.getLogger(__name__)
+
+RECORD_NAME = "cluster.json"
+POLICY_NAME = "policy.json"
+CREDENTIAL_NAMES = ("peer-ca.pem", "peer.key")
+SET_ASIDE_NAME = "set-aside"
+SYSTEM = "system"
+"""The identifier of the cluster that stores a fleet's control state."""
+DAY_SECONDS = 86_400
+RESERVE_BYTES = 2 << 20
+_RESERVE_STEP_BYTES = 64 << 10
+_TEMPORARY = ".tmp"
+_NODE_FILE_MODE = 0o644
+"""The node may run as another user. The mode of the cluster's directory keeps everyone else out."""
+
+Status = Literal["PENDING_SETUP", "CREATING", "ACTIVE", "FAILED", "PENDING_DELETE", "DELETING"]
+"""A cluster that sleeps is also ACTIVE, because AWS's waiters accept nothing else."""
+Role = Literal["full", "witness", "gateway", "storage"]
+_NODE_ROLES = {
+    "full": ("journal", "storage", "frontend"),
+    "witness": ("journal",),
+    "gateway": ("frontend",),
+    "storage": ("storage",),
+}
+
+
+class Membership(msgspec.Struct, frozen=True):
+    """The place of a host's node in a replicated cluster (`deploy.control.fleet`).
+
+    Attributes:
+        is_founder: Whether it starts the journal. Any other member gets its data from those in `members`.
+        credentials: The contents of `CREDENTIAL_NAMES`, which are valid only among the nodes of this journal.
+    """
+
+    journal: str
+    number: int
+    role: Role
+    is_founder: bool
+    own: MemberSetting
+    members: tuple[MemberSetting, ...]
+    credentials: tuple[str, str] = ("", "")
+    conflict_window_seconds: int = 300
+
+    @property
+    def is_member(self) -> bool:
+        """Check whether the node stores the journal."""
+        return "journal" in _NODE_ROLES[self.role]
+
+    def settings(self, directory: Path) -> dict[str, Any]:
+        """Return the node settings, given the directory of the node's record."""
+        authority, identity = (str(directory / name) for name in CREDENTIAL_NAMES)
+        return {
+            "cluster": self.journal,
+            **({"node_id": self.number} if self.is_member else {"node_name": self.own.name}),
+            "roles": _NODE_ROLES[self.role],
+            "members": self.members,
+            "joining": self.is_member and not self.is_founder,
+            "peer_host": self.own.host,
+            "peer_port": self.own.port,
+            "peer_ca_file": authority,
+            "peer_certificate_file": identity,
+            "peer_key_file": identity,
+            "conflict_window_seconds": self.conflict_window_seconds,
+        }
+
+
+class Source(msgspec.Struct, frozen=True):
+    """The cluster that another one is a copy of, and the last commit timestamp that the copy includes.
+
+    Without a timestamp the copy is a branch, which has all commits up to the time when it is made.
+    """
+
+    identifier: str
+    timestamp_us: int | None
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """Why a copy is FAILED: one of DSQL's reason codes, and a sentence."""
+
+    error: Literal["SOURCE_TIME_OUT_OF_RANGE", "INTERNAL_ERROR"]
+    message: str
+
+
+class CopyOrder(msgspec.Struct, frozen=True):
+    """The input of `deploy.control.service.copy_process`. The last three fields are settings of the new cluster."""
+
+    source_directory: str
+    timestamp_us: int | None
+    scratch_directory: str
+    data_directory: str
+    journal_segment_bytes: int
+    kms_key: str = ""
+
+
+class Receipt(msgspec.Struct, frozen=True):
+    """A completed API call: its client token, a hash of its other parameters, and its response."""
+
+    token: str
+    digest: str
+    response: dict[str, Any] = {}
+
+
+class Cluster(msgspec.Struct, frozen=True, kw_only=True):
+    """The record of one cluster. Times are Unix times in seconds.
+
+    Attributes:
+        recovery_days: How far back the cluster can be copied. 0 allows only branches.
+        recoverable_since: No earlier time can be copied, however long the recovery period is now.
+        policy, policy_version: The policy document or "", and the number of documents that the cluster has had.
+        kms_key, is_customer_key: The key that encrypts the cluster or "", and whether a caller has named it.
+        creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
+        region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
+        peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
+        peer_regions: The regions in which the fleet is to create the peers of a restored cluster.
+        streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
+        membership: Set in the record that a fleet's host keeps for each of its nodes.
+    """
+
+    identifier: str
+    account: str
+    status: Status = "ACTIVE"
+    created_at: float = 0.0
+    deletion_protection: bool = True
+    tags: dict[str, str] = {}
+    recovery_days: int = 0
+    recoverable_since: float = 0.0
+    policy: str = ""
+    policy_version: int = 0
+    kms_key: str = ""
+    is_customer_key: bool = False
+    source: Source | None = None
+    failure: Failure | None = None
+    creation: Receipt | None = None
+    receipts: tuple[Receipt, ...] = ()
+    region: str = ""
+    placement: str = ""
+    peers: tuple[str, ...] = ()
+    witness_region: str = ""
+    peer_regions: tuple[str, ...] = ()
+    streams: tuple[Stream, ...] = ()
+    last_stream_number: int = 0
+    membership: Membership | None = None
+
+    @property
+    def owner(self) -> str:
+        """Return a name that the clusters have in common which may share a Unix user."""
+        return SYSTEM if self.identifier == SYSTEM else self.account
+
+    @property
+    def takes_clients(self) -> bool:
+        """Check whether the cluster may be woken."""
+        return self.status in ("ACTIVE", "PENDING_DELETE")
+
+    @property
+    def journal_retention_hours(self) -> float:
+        """Return how long the journal keeps events: the recovery period, and at least the day that AS OF can read."""
+        return 24.0 * max(self.recovery_days, 1)
+
+    @property
+    def stream_orders(self) -> StreamOrders:
+        """Return what the cluster's process must know about its streams."""
+        streams = tuple([msgspec.structs.replace(each, tags={}) for each in self.streams])
+        return StreamOrders(self.placement or self.identifier, self.last_stream_number, streams)
+
+    def stream(self, identifier: str) -> Stream | None:
+        """Return the stream with this ID, or None."""
+        return next((each for each in self.streams if each.identifier == identifier), None)
+
+    def earliest_recoverable(self, now: float) -> float:
+        """Return the earliest time that a copy can be made from."""
+        return max(self.recoverable_since, now - self.recovery_days * DAY_SECONDS)
+
+
+def cluster_of(identifier: str) -> str:
+    """Return the cluster that a record belongs to. In a fleet, all nodes but full members have records ID-NUMBER."""
+    return identifier.partition("-")[0]
+
+
+def new_identifier() -> str:
+    """Return a random cluster ID."""
+    return base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26]
+
+
+def new_cluster(settings: ServiceSettings, account: str, now: float) -> Cluster:
+    """Return the record of a new cluster with the service's defaults."""
+    return Cluster(
+        identifier=new_identifier(),
+        account=account,
+        created_at=round(now, 3),
+        # DSQL's default is 0, but the journal keeps one day in any case.
+        recovery_days=0 if settings.profile == "dsql-strict" else 1,
+        recoverable_since=math.floor(now),
+        kms_key=settings.kms_key,
+        region=settings.region if settings.fleet_host else "",
+    )
+
+
+class ClusterStore:
+    """All cluster records, in memory and on disk. The caller must hold the lock on the service's directory.
+
+    The constructor reads the records and finishes interrupted writes. It logs and skips a damaged record, so that the
+    other clusters stay available. All methods that write raise OSError, and do their work in a thread.
+
+    Attributes:
+        isolation: None unless the setting `isolate_accounts` is on.
+    """
+
+    def __init__(self, settings: ServiceSettings) -> None:
+        self._settings = settings
+        self._root = settings.directory / "clusters"
+        self._reserve = settings.directory / "reserve"
+        self._clusters: dict[str, Cluster] = {}
+        self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._root.mkdir(0o700, parents=True, exist_ok=True)
+        fsync_directory(settings.directory)
+        fsync_directory(settings.directory.parent)
+        for directory in list(self._root.iterdir()):
+            try:
+                self._load(directory)
+            except (OSError, ValueError, RecursionError) as error:  # a tenant can nest directories without limit
+                logger.error("the cluster in %s is unavailable: %s", directory, error)
+        owners = {self.directory(each.identifier): each.owner for each in self.all()}
+        self.isolation = Isolation(settings, owners) if settings.isolate_accounts else None
+        if self.isolation is None and any(map(user_of_cluster, owners)):
+            refusal = ConfigError(f"the clusters in {settings.directory} belong to the users of isolated accounts")
+            refusal.next_step = (
+                f"Set isolate_accounts, or run as root: chown -R {os.geteuid()}:{os.getegid()} {self._root}"
+            )
+            raise refusal
+        self._fill_reserve()
+
+    def get(self, identifier: str) -> Cluster | None:
+        """Return a cluster in any status, or None if it does not exist."""
+        return self._clusters.get(identifier)
+
+    def all(self) -> list[Cluster]:
+        """Return all clusters, in no particular order."""
+        return list(self._clusters.values())
+
+    def directory(self, identifier: str) -> Path:
+        """Return the directory that holds everything of a cluster."""
+        return self._root / identifier
+
+    def unfinished_directory(self, identifier: str) -> Path:
+        """Return the directory that the first `save` of a cluster renames, with any files that are already in it."""
+        return self.directory(identifier).with_suffix(_TEMPORARY)
+
+    def node_config(self, cluster: Cluster) -> Config:
+        """Return the settings of the cluster's process."""
+        settings, directory = self._settings, self.directory(cluster.identifier)
+        own = cluster.membership.settings(directory) if cluster.membership is not None else {}
+        if cluster.identifier == SYSTEM:
+            own |= {"profile": "dsql", "authentication": "scram", "commit_failure_share": 0.0}
+        return settings.cluster_config().replace(
+            **own,
+            data_directory=str(directory / DATA_NAME),
+            cluster_policy_file=str(directory / POLICY_NAME),
+            cluster_arn=settings.cluster_arn(cluster.account, cluster_of(cluster.identifier)),
+            kms_key=cluster.kms_key,
+            endpoint=settings.endpoint(cluster_of(cluster.identifier)),
+            journal_retention_hours=cluster.journal_retention_hours,
+        )
+
+    async def asleep_seconds(self, identifier: str) -> float:
+        """Return for how long a cluster has neither run nor been changed. Both replace files in its directory."""
+        directory = self.directory(identifier)
+        return 0.0 if read_wake_time(directory) == 0 else max(time.time() - directory.stat().st_mtime, 0.0)
+
+    def lock(self, name: str) -> asyncio.Lock:
+        """Return the lock to hold from reading the record of the cluster `name` until its change has been saved."""
+        return self._locks.setdefault(name, asyncio.Lock())
+
+    async def save(self, cluster: Cluster) -> None:
+        """Create or replace a record durably."""
+        directory, old = self.directory(cluster.identifier), self.get(cluster.identifier)
+        if old is None:
+            await asyncio.to_thread(_create, directory, cluster)
+            if self.isolation is not None:
+                self.isolation.admit(directory, cluster.owner)
+        else:
+            await asyncio.to_thread(self._replace, directory, cluster, with_policy=cluster.policy != old.policy)
+        self._clusters[cluster.identifier] = cluster
+
+    async def erase(self, identifier: str) -> None:
+        """Remove a cluster's record and files. Its process must have ended."""
+        await asyncio.to_thread(_erase, self.directory(identifier))
+        del self._clusters[identifier]
+        await asyncio.to_thread(self._fill_reserve)
+
+    async def set_aside(self, identifier: str) -> None:
+        """Remove a member's record like `erase`, but keep its directory under another name."""
+        target = self._root / SET_ASIDE_NAME / f"{self._clusters[identifier].placement}-{secrets.token_hex(4)}"
+        await asyncio.to_thread(_move, self.directory(identifier), target)
+        del self._clusters[identifier]
+
+    def all_set_aside(self) -> dict[Path, str]:
+        """Return the directories that have been set aside, each with the name of its placement."""
+        return {each: cluster_of(each.name) for each in self._root.glob(f"{SET_ASIDE_NAME}/*")}
+
+    async def erase_set_aside(self, directory: Path) -> None:
+        """Remove one of `all_set_aside`."""
+        await asyncio.to_thread(_move, directory, temporary := self.unfinished_directory(directory.name))
+        await asyncio.to_thread(shutil.rmtree, temporary)
+        with contextlib.suppress(OSError):  # it has further directories
+            directory.parent.rmdir()
+
+    def _fill_reserve(self) -> None:
+        # If there is no space yet, the next deletion or start tries again.
+        with contextlib.suppress(OSError), self._reserve.open("ab") as file:
+            os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
+
+    def _replace(self, directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
+        """Write a record. On a full disk, use the reserve if the record permits the cluster's deletion."""
+        while True:
+            try:
+                return _write(directory, cluster, with_policy=with_policy)
+            except OSError as error:
+                is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+                if not is_full or cluster.deletion_protection or not (size := self._reserve.stat().st_size):
+                    raise
+                os.truncate(self._reserve, max(size - _RESERVE_STEP_BYTES, 0))
+
+    def _load(self, directory: Path) -> None:
+        if directory.name == SET_ASIDE_NAME:
+            return
+        if directory.suffix == _TEMPORARY:
+            shutil.rmtree(directory)
+            return
+        cluster = msgspec.json.decode((directory / RECORD_NAME).read_bytes(), type=Cluster)
+        if cluster.identifier != directory.name:
+            raise ValueError(f"{RECORD_NAME} describes cluster {cluster.identifier}")
+        policy = directory / POLICY_NAME
+        if not policy.exists() or policy.read_bytes() != cluster.policy.encode():
+            _write(directory, cluster, with_policy=True)
+        if self._settings.isolate_accounts:  # earlier releases wrote these with mode 0600
+            for name in (POLICY_NAME, *(CREDENTIAL_NAMES if cluster.membership is not None else ())):
+                (directory / name).chmod(_NODE_FILE_MODE)
+        self._clusters[cluster.identifier] = cluster
+
+
+def _write(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
+    contents = {}
+    if cluster.membership is not None:  # these come first, because a record is of no use without them
+        contents = dict(zip(CREDENTIAL_NAMES, map(str.encode, cluster.membership.credentials), strict=True))
+    contents[RECORD_NAME] = msgspec.json.format(msgspec.json.encode(cluster))
+    if with_policy:
+        contents[POLICY_NAME] = cluster.policy.encode()
+    # All files are written before any is renamed, so that a full disk changes none.
+    for name, content in contents.items():
+        with (directory / (name + _TEMPORARY)).open("wb") as file:
+            if name != RECORD_NAME:
+                os.fchmod(file.fileno(), _NODE_FILE_MODE)
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+    for name in contents:
+        (directory / (name + _TEMPORARY)).replace(directory / name)
+    fsync_directory(directory)
+
+
+def _create(directory: Path, cluster: Cluster) -> None:
+    temporary = directory.with_suffix(_TEMPORARY)
+    temporary.mkdir(0o700, exist_ok=True)
+    _write(temporary, cluster, with_policy=True)
+    temporary.rename(directory)
+    fsync_directory(directory.parent)
+
+
+def _move(directory: Path, target: Path) -> None:
+    target.parent.mkdir(0o700, exist_ok=True)
+    if directory.exists():  # an earlier attempt may have failed after the rename
+        directory.rename(target)
+    fsync_directory(target.parent)
+    fsync_directory(directory.parent)
+
+
+def _erase(directory: Path) -> None:
+    temporary = directory.with_suffix(_TEMPORARY)
+    _move(directory, temporary)
+    shutil.rmtree(temporary)

@@ -1,0 +1,91 @@
+"""Tells whether a node's sessions are idle, and keeps their input unread while the node has no demand."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import select
+import selectors
+from collections.abc import Callable
+
+from deploy.server.node.server import Node
+from frontend.offload.channel import Channel
+from frontend.session.state.client import Client, clients_of
+from frontend.wire.connection import PostgresConnection
+
+
+class IdleSessions:
+    """The sessions of a hosted node, which has none if it runs no SQL. `on_input` is called after `stop_reading`."""
+
+    def __init__(self, node: Node, on_input: Callable[[], None]) -> None:
+        self._node = node
+        self._on_input = on_input
+        self._seen = (0, 0)
+        self._unread: list[asyncio.Transport] = []
+        self._selector: selectors.DefaultSelector | None = None
+
+    def __len__(self) -> int:
+        return len(self._connections)
+
+    @property
+    def _connections(self) -> set[PostgresConnection]:
+        return self._node.listener.connections if self._node.listener is not None else set()
+
+    @property
+    def _clients(self) -> set[Client]:
+        return clients_of(self._node.services) if self._node.services is not None else set()
+
+    def were_active(self) -> bool:
+        """Check whether a session needs the node now, or has sent something or ended since the last call."""
+        node, connections = self._node, self._connections
+        before, self._seen = self._seen, (len(connections), sum(each.batches for each in connections))
+        if before != self._seen or not connections:
+            return before != self._seen
+        return (
+            not node.config.node.is_member  # a stateless gateway must renew the lease on its number
+            or (node.http is not None and node.http.connection_count > 0)
+            or any(not each.idle or each.transport.get_write_buffer_size() for each in connections)
+            or any(map(_is_in_use, self._clients))
+        )
+
+    def stop_reading(self) -> None:
+        """Leave the sessions' input in the kernel until `resume_reading`, and call `on_input` when there is any."""
+        self._unread = [each.transport for each in self._connections if not each.transport.is_closing()]
+        self._selector = selector = selectors.DefaultSelector()
+        for transport in self._unread:
+            transport.pause_reading()
+            selector.register(transport.get_extra_info("socket").fileno(), selectors.EVENT_READ)
+
+        def readable() -> None:
+            self._close_selector()
+            self._on_input()
+
+        asyncio.get_running_loop().add_reader(selector.fileno(), readable)
+
+    def resume_reading(self) -> None:
+        """Undo `stop_reading`, if it is in effect."""
+        self._close_selector()
+        while self._unread:
+            if not (transport := self._unread.pop()).is_closing():
+                transport.resume_reading()
+
+    def block(self, channel: Channel, seconds_max: float) -> None:
+        """Block the loop until a session or `channel` has input, or a session times out. Needs `stop_reading`."""
+        assert self._selector is not None
+        deadline = min((each.limits.idle_deadline for each in self._clients), default=math.inf)
+        seconds = min(seconds_max, deadline - asyncio.get_running_loop().time())
+        poll = select.poll()
+        for each in (self._selector, channel.socket):
+            poll.register(each, select.POLLIN)
+        poll.poll(max(seconds, 0.0) * 1000)
+
+    def _close_selector(self) -> None:
+        if self._selector is not None:
+            asyncio.get_running_loop().remove_reader(self._selector.fileno())
+            self._selector.close()
+            self._selector = None
+
+
+def _is_in_use(client: Client) -> bool:
+    block = client.block
+    return block.state.in_block or block.transaction is not None or client.sender is not None or client.locks.has_any

@@ -1,0 +1,180 @@
+"""The work that follows an API call in the background: copying, deleting, and changing retention.
+
+    CREATING ──copy──▶ ACTIVE or FAILED          DELETING ──stop the process, remove the files──▶ gone
+
+The status in the record is the only memory of this work. Each step can be repeated from its beginning, so the next
+start of the service finishes what a crash has interrupted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, Failure, Source
+from deploy.control.service.isolation import command_environment, read_end
+from deploy.control.service.stream_host import StreamHost
+from deploy.control.service.supervisor import Supervisor
+from deploy.server.admin.api import ControlError, RetentionOrder, send_admin_request
+from frontend.errors import SqlError
+from journal.errors import BorealError
+
+logger = logging.getLogger(__name__)
+
+COPIES_MAX = 2
+"""How many copies of a past time are made at a time, and how many branches. The others wait in status CREATING."""
+RETRY_SECONDS = 10.0
+SCRATCH_NAME = "scratch"
+
+
+class Lifecycle:
+    """Runs at most one background task for each cluster."""
+
+    def __init__(self, store: ClusterStore, supervisor: Supervisor, streams: StreamHost) -> None:
+        self.streams = streams
+        self._store = store
+        self._supervisor = supervisor
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._copying = asyncio.Semaphore(COPIES_MAX)
+        self._branching = asyncio.Semaphore(COPIES_MAX)  # a branch must not wait for long replays
+
+    def follow(self, old: Cluster | None, new: Cluster) -> None:
+        """Start the work that a saved change calls for. `old` is None for a record that is new or was just loaded."""
+        self.streams.follow(old, new)
+        if old is None or old.status != new.status:
+            step = {"CREATING": self._copy, "DELETING": self._delete}.get(new.status)
+        else:
+            step = self._set_retention if new.status == "ACTIVE" and old.recovery_days != new.recovery_days else None
+        if step is not None:
+            previous = self._tasks.get(new.identifier)
+            self._tasks[new.identifier] = asyncio.create_task(self._run(step, new.identifier, previous))
+
+    async def discard(self, identifier: str, *, keeps_files: bool = False) -> None:
+        """Cancel a cluster's work, stop its process and remove its files or set them aside. Raises OSError."""
+        await _cancel([self._tasks[identifier]] if identifier in self._tasks else [])
+        await self._supervisor.remove(identifier)
+        await (self._store.set_aside if keeps_files else self._store.erase)(identifier)
+
+    async def stop(self) -> None:
+        """Cancel all work. The next start of the service resumes it."""
+        await _cancel(list(self._tasks.values()))
+        await self.streams.stop()
+
+    async def _run(
+        self, step: Callable[[str], Awaitable[None]], identifier: str, previous: asyncio.Task[None] | None
+    ) -> None:
+        """Replace the cluster's previous task, then repeat `step` until it succeeds."""
+        try:
+            await _cancel([previous] if previous is not None else [])
+            while True:
+                try:
+                    return await step(identifier)
+                except Exception as error:
+                    is_bug = not isinstance(error, BorealError | OSError)
+                    logger.error("cluster %s: %s; retrying in %g s", identifier, error, RETRY_SECONDS, exc_info=is_bug)
+                await asyncio.sleep(RETRY_SECONDS)
+        finally:
+            if self._tasks.get(identifier) is asyncio.current_task():
+                del self._tasks[identifier]
+
+    async def _delete(self, identifier: str) -> None:
+        await self._supervisor.remove(identifier)
+        await self._store.erase(identifier)
+
+    async def _set_retention(self, identifier: str) -> None:
+        """Tell a running process its new retention. A sleeping cluster gets it from its record when it wakes."""
+        cluster = self._store.get(identifier)
+        if cluster is not None and cluster.membership is not None and not cluster.membership.is_member:
+            return
+        if cluster is not None and self._supervisor.is_awake(identifier):
+            order = RetentionOrder(round(cluster.journal_retention_hours * 3600e6))
+            async with self._supervisor.awake(identifier):
+                await asyncio.to_thread(send_admin_request, self._store.directory(identifier) / DATA_NAME, order)
+
+    async def _copy(self, identifier: str) -> None:
+        cluster, directory = self._store.get(identifier), self._store.directory(identifier)
+        assert cluster is not None
+        assert cluster.source is not None
+        is_branch = cluster.source.timestamp_us is None
+        async with self._branching if is_branch else self._copying:
+            await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
+            try:
+                await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
+                failure = await self._run_copy_process(cluster, cluster.source)
+            except (BorealError, OSError) as error:
+                if isinstance(error, ControlError) or (isinstance(error, SqlError) and error.sqlstate != "08004"):
+                    raise  # the source exists but is not running now, so try again later
+                failure = Failure("INTERNAL_ERROR", str(error))
+            await _remove(directory / SCRATCH_NAME)
+        if failure is not None:
+            logger.error("cluster %s could not be copied from its source: %s", identifier, failure.message)
+            await _remove(directory / DATA_NAME)
+        async with self._store.lock(identifier):
+            cluster = self._store.get(identifier)
+            if cluster is not None and cluster.status == "CREATING":
+                if is_branch:  # its journal begins after the API call
+                    cluster = replace(cluster, recoverable_since=round(time.time(), 3))
+                await self._store.save(replace(cluster, status="FAILED" if failure else "ACTIVE", failure=failure))
+
+    async def _run_copy_process(self, cluster: Cluster, source: Source) -> Failure | None:
+        config = self._store.node_config(cluster)
+        order = CopyOrder(
+            str(self._store.directory(source.identifier) / DATA_NAME),
+            source.timestamp_us,
+            str(self._store.directory(cluster.identifier) / SCRATCH_NAME),
+            config.node.data_directory,
+            config.segments.journal_segment_bytes,
+            config.encryption.kms_key,
+        )
+        isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
+        if isolation is not None:
+            os.chown(order.scratch_directory, isolation.user_id(cluster.owner), -1)
+        # After a crash, the source's event log lacks acknowledged commits until the source has run again.
+        async with (
+            self._supervisor.awake(source.identifier),
+            command_environment(isolation, directory, cluster.owner) as environment,
+        ):
+            process = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-P", "-m", "deploy.control.service.copy_process"),
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                env=environment,
+                start_new_session=True,  # Ctrl-C must not turn the copy into a failure
+            )
+            assert process.stdin is not None
+            assert process.stdout is not None
+            try:
+                process.stdin.write(msgspec.json.encode(order) + b"\n")
+                output = await read_end(process.stdout)
+                status = await process.wait()
+            finally:
+                with contextlib.suppress(ProcessLookupError):
+                    process.kill()
+                await process.wait()
+        if status == os.EX_TEMPFAIL:
+            raise ControlError(output.decode(errors="replace").strip())
+        if status:
+            return Failure("INTERNAL_ERROR", f"the process that made the copy exited with status {status}")
+        return msgspec.json.decode(output, type=Failure) if output else None
+
+
+async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _remove(*directories: Path) -> None:
+    for directory in directories:
+        with contextlib.suppress(FileNotFoundError):
+            await asyncio.to_thread(shutil.rmtree, directory)

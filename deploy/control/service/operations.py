@@ -1,0 +1,581 @@
+"""What each operation of the API does, and who may call it.
+
+A call on a cluster holds that cluster's lock from the permission check until its change is durable, so concurrent calls
+behave as if they ran one at a time. The functions for single operations do no I/O: they return the new record and the
+response, and `Operations.call` saves the record.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import importlib.util
+import math
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from deploy.control.service import model
+from deploy.control.service.clusters import DATA_NAME, Cluster, Receipt, Source, new_cluster, new_identifier
+from deploy.control.service.lifecycle import Lifecycle
+from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.streams import STREAMS_MAX, Stream, StreamState
+from deploy.server.keys.directory import check_access
+from deploy.server.keys.kms import EncryptionError
+from frontend.wire.auth.access_keys import AccessKey
+from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, parse_policy
+
+RECEIPTS_MAX = 16
+"""How many of a cluster's latest changes can be retried with their client token."""
+KMS_CALLS_MAX = 4
+KMS_SECONDS_MAX = 15.0
+_RECOVERY_ACTION = "UpdateClusterRecoveryConfiguration"
+_STREAM = "/stream/"
+_STREAM_OPTIONS = {"ordering": "UNORDERED", "format": "JSON"}
+_CREATION_LOCK = "/"  # `_identifier` never returns this
+
+Response = dict[str, Any]
+Result = tuple[Cluster, Response]
+
+
+class Caller(NamedTuple):
+    """The key that signed a call, the IP address that the call came from, and the region that it was signed for."""
+
+    key: AccessKey
+    address: str
+    region: str = ""
+    memberships: Memberships = NO_MEMBERSHIPS
+
+    def may(self, action: str, arn: str, policy: str = "") -> bool:
+        """Check whether the caller may perform `dsql:ACTION` on a resource that has this policy document."""
+        parsed = parse_policy(policy) if policy else None
+        return is_allowed(self.key, f"dsql:{action}", arn, self.address, parsed, self.memberships)
+
+    def require(self, action: str, arn: str, policy: str = "") -> None:
+        """Raise AccessDeniedException unless the caller may perform the action."""
+        if not self.may(action, arn, policy):
+            raise ApiError(
+                "AccessDeniedException",
+                f"User: {self.key.principal} is not authorized to perform: dsql:{action} on resource: {arn}",
+            )
+
+
+class Records(Protocol):
+    """Where the records are: in a `ClusterStore`, which describes the methods, or in a fleet's control state."""
+
+    def get(self, identifier: str) -> Cluster | None:
+        """Return a cluster."""
+
+    def all(self) -> list[Cluster]:
+        """Return all clusters."""
+
+    def directory(self, identifier: str) -> Path:
+        """Return a cluster's directory."""
+
+    def lock(self, name: str) -> AbstractAsyncContextManager[object]:
+        """Return the lock on a record."""
+
+    async def save(self, cluster: Cluster) -> None:
+        """Save a record."""
+
+    async def asleep_seconds(self, identifier: str) -> float:
+        """Return for how long a cluster has been asleep."""
+
+
+class Operations:
+    """Carries out validated requests for one region. `lifecycle` is None in a fleet, whose hosts follow the records."""
+
+    def __init__(self, settings: ServiceSettings, store: Records, lifecycle: Lifecycle | None) -> None:
+        self.regions = {settings.region}
+        self._settings = settings
+        self._store = store
+        self._lifecycle = lifecycle
+        self._kms_threads = ThreadPoolExecutor(KMS_CALLS_MAX)  # a silent KMS must not block the threads that save
+        self._on_cluster: dict[type[model.Shape], Callable[[Any, Cluster, Caller], Result]] = {
+            model.UpdateCluster: self._update,
+            model.DeleteCluster: self._delete,
+            model.GetVpcEndpointServiceName: self._vpc_endpoint,
+            model.GetClusterPolicy: self._get_policy,
+            model.PutClusterPolicy: self._put_policy,
+            model.DeleteClusterPolicy: self._delete_policy,
+            model.ListTagsForResource: lambda request, cluster, _: (cluster, {"tags": _tagged(request, cluster).tags}),
+            model.TagResource: self._tag,
+            model.UntagResource: self._untag,
+            model.CreateStream: self._create_stream,
+            model.ListStreams: self._list_streams,
+            model.DeleteStream: self._delete_stream,
+        }
+
+    async def call(self, request: model.Shape, caller: Caller) -> Response:
+        """Authorize and carry out a request, and return the response once the change is durable.
+
+        Raises:
+            ApiError: The request was refused.
+            OSError: The change could not be saved.
+        """
+        if isinstance(request, model.ListClusters):
+            return self._list(request, caller)
+        if isinstance(request, model.CreateCluster):
+            # The source's lock keeps it from being deleted before the copy's record exists.
+            source = request.source.point_in_time.source_cluster_identifier if request.source else ""
+            async with self._store.lock(_CREATION_LOCK), self._store.lock(_identifier(source)):
+                cluster = await self._create(request, caller)
+            return await self._describe(cluster)
+        if isinstance(request, model.GetCluster):  # without the lock, because it may wait for a KMS
+            return await self._describe(self._find(request.identifier, "GetCluster", caller))
+        if isinstance(request, model.GetStream):  # likewise
+            return await self._get_stream(request, caller)
+        assert isinstance(request, model.ById | model.ByArn)
+        name, stream = _resource(request)
+        async with self._store.lock(_identifier(name)):
+            old = self._find(name, type(request).__name__, caller, stream)
+            receipt = _receipt(request, caller)
+            for earlier in old.receipts:
+                if _is_retry(receipt, earlier):
+                    return earlier.response
+            new, response = self._on_cluster[type(request)](request, old, caller)
+            if new is not old:
+                if old.status == "DELETING":
+                    raise _conflict(old, "is being deleted")
+                if receipt is not None:
+                    new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
+                await self._save(old, new)
+            return response
+
+    async def _save(self, old: Cluster | None, new: Cluster) -> None:
+        await self._store.save(new)
+        if self._lifecycle is not None:
+            self._lifecycle.follow(old, new)
+
+    def _is_here(self, cluster: Cluster) -> bool:
+        return cluster.region in ("", self._settings.region)
+
+    def _arn(self, cluster: Cluster) -> str:
+        return self._settings.cluster_arn(cluster.account, cluster.identifier, cluster.region)
+
+    def _find(self, name: str, action: str, caller: Caller, stream: str | None = None) -> Cluster:
+        """Return the cluster with this ID or ARN, if the caller may perform the action on it or on its stream."""
+        cluster = self._store.get(_identifier(name))
+        if cluster is None or not self._is_here(cluster) or name not in (cluster.identifier, self._arn(cluster)):
+            caller.require(action, self._settings.cluster_arn(caller.key.account, _identifier(name)))
+            raise _not_found(name, f"cluster {name} does not exist")
+        caller.require(action, self._arn(cluster) + (_STREAM + stream if stream else ""), cluster.policy)
+        return cluster
+
+    # ── clusters ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    async def _create(self, request: model.CreateCluster, caller: Caller) -> Cluster:
+        settings, now = self._settings, time.time()
+        actions = {
+            "CreateCluster": True,
+            "TagResource": bool(request.tags),
+            "PutClusterPolicy": request.policy is not None,
+            _RECOVERY_ACTION: request.recovery_period_in_days is not None,
+        }
+        for action in filter(actions.get, actions):
+            caller.require(action, settings.cluster_arn(caller.key.account, "*"))
+        receipt, clusters = _receipt(request, caller), self._store.all()
+        for earlier in filter(self._is_here, clusters):
+            if _is_retry(receipt, earlier.creation):
+                return replace(earlier, tags=request.tags)  # the caller may not be allowed to read the present ones
+        if len(clusters) >= settings.clusters_max:
+            message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
+            raise over_quota("*", "clusters_max", message)
+        cluster = replace(
+            new_cluster(settings, caller.key.account, now),
+            deletion_protection=request.deletion_protection_enabled,
+            tags=_without_reserved_keys(request.tags),
+            creation=receipt,
+        )
+        if request.source is not None:
+            cluster = self._with_source(cluster, request.source.point_in_time, caller, now)
+        if (wanted := request.multi_region_properties) and wanted.multi_region_enabled is not False:
+            cluster = self._with_peers(replace(cluster, status="PENDING_SETUP"), wanted, caller)
+        if request.recovery_period_in_days is not None:
+            cluster = replace(cluster, recovery_days=request.recovery_period_in_days)
+        if request.policy is not None:
+            cluster = self._with_policy(cluster, request.policy, caller, request.bypass_policy_lockout_safety_check)
+        if (key := request.kms_encryption_key) != model.DEFAULT_KEY:
+            if refusal := settings.refusal("kms_keys_allowed", cluster.account, "kmsEncryptionKey", key):
+                raise invalid(refusal)
+            cluster = replace(cluster, kms_key=key, is_customer_key=True)
+        if cluster.kms_key and (problem := await self._key_problem(cluster)):
+            raise invalid(problem)
+        await self._save(None, cluster)
+        return self._store.get(cluster.identifier) or cluster  # a fleet adds the placement
+
+    def _with_peers(self, cluster: Cluster, wanted: model.MultiRegionProperties, caller: Caller) -> Cluster:
+        if not self._settings.fleet_host:
+            raise invalid("multiRegionProperties is not supported without a fleet: see `boreal serve --regions`")
+        arn, peers = self._arn(cluster), set(cluster.peers if wanted.clusters is None else ())
+        caller.require("PutMultiRegionProperties", arn, cluster.policy)
+        if wanted.witness_region:
+            caller.require("PutWitnessRegion", arn, cluster.policy)
+        for name in set(wanted.clusters or ()) - {arn}:
+            caller.require("AddPeerCluster", arn, cluster.policy)
+            peer = self._store.get(_identifier(name))
+            if peer is None or peer.account != cluster.account or self._arn(peer) != name:
+                raise invalid(f"the peer {name} is not a cluster of account {cluster.account}")
+            caller.require("AddPeerCluster", name, peer.policy)
+            peers.add(peer.identifier)
+        if not peers.issuperset(cluster.peers):
+            caller.require("RemovePeerCluster", arn, cluster.policy)
+        new = replace(
+            cluster, peers=tuple(sorted(peers)), witness_region=wanted.witness_region or cluster.witness_region
+        )
+        is_settled = cluster.status != "PENDING_SETUP"
+        if wanted.multi_region_enabled is False or (is_settled and (new != cluster or not peers)):
+            raise invalid(
+                "the regions of a cluster can be changed only while it is PENDING_SETUP: create a new cluster"
+            )
+        for each in (new, *self._peers(new)):  # the copying starts with the last peering, which may be months later
+            if each.status == "PENDING_SETUP" and each.source and (source := self._store.get(each.source.identifier)):
+                self._require_copying(source, caller)
+        return new
+
+    def _peers(self, cluster: Cluster) -> list[Cluster]:
+        return list(filter(None, map(self._store.get, cluster.peers)))
+
+    def _require_copying(self, source: Cluster, caller: Caller) -> None:
+        caller.require("CreateClusterFromSource", self._arn(source), source.policy)
+        if source.policy:  # the copy has the data without the policy, which would be a way around a Deny
+            caller.require("DeleteClusterPolicy", self._arn(source), source.policy)
+
+    def _with_source(self, cluster: Cluster, point: model.PointInTimeSource, caller: Caller, now: float) -> Cluster:
+        source = self._find(point.source_cluster_identifier, "CreateClusterFromSource", caller)
+        if source.account != cluster.account:
+            raise invalid("the source cluster must be in the same account as the new cluster")
+        self._require_copying(source, caller)
+        if source.status != "ACTIVE":
+            raise _conflict(source, f"is {source.status} and cannot be a source")
+        if point.target is not None:
+            _require_recoverable(source, point.target.timestamp_us / 1e6, now)
+        origin = Source(source.identifier, point.target.timestamp_us if point.target else None)
+        if source.kms_key:
+            cluster = replace(cluster, kms_key=source.kms_key, is_customer_key=source.is_customer_key)
+        return replace(cluster, status="CREATING", source=origin, recovery_days=source.recovery_days)
+
+    def _list(self, request: model.ListClusters, caller: Caller) -> Response:
+        """List in the order of IDs. The token is the last ID of a page, so changes between pages skip nothing."""
+        account, after = caller.key.account, request.next_token or ""
+        caller.require("ListClusters", self._settings.cluster_arn(account, "*"))
+        found = sorted(each.identifier for each in filter(self._is_here, self._store.all()) if each.account == account)
+        found = [identifier for identifier in found if identifier > after]
+        page = found[: request.max_results]
+        clusters = [{"identifier": each, "arn": self._settings.cluster_arn(account, each)} for each in page]
+        return {"clusters": clusters} | ({"nextToken": page[-1]} if len(found) > len(page) else {})
+
+    def _update(self, request: model.UpdateCluster, cluster: Cluster, caller: Caller) -> Result:
+        if request.kms_encryption_key not in (None, cluster.kms_key if cluster.is_customer_key else model.DEFAULT_KEY):
+            raise invalid("kmsEncryptionKey cannot be changed: create a copy of the cluster with the new key")
+        if request.multi_region_properties:
+            cluster = self._with_peers(cluster, request.multi_region_properties, caller)
+        if request.deletion_protection_enabled and cluster.status == "PENDING_DELETE":
+            cluster = replace(cluster, status="ACTIVE")  # otherwise deleting its peers would defeat the protection
+        if request.deletion_protection_enabled is not None:
+            cluster = replace(cluster, deletion_protection=request.deletion_protection_enabled)
+        if request.recovery_period_in_days is not None:
+            caller.require(_RECOVERY_ACTION, self._arn(cluster), cluster.policy)
+            # A longer period does not bring back the events that the shorter one has let go.
+            earliest = cluster.earliest_recoverable(time.time())
+            since = math.ceil(earliest) if cluster.recovery_days else math.floor(earliest)
+            cluster = replace(cluster, recovery_days=request.recovery_period_in_days, recoverable_since=since)
+        return cluster, self._summary(cluster)
+
+    def _delete(self, request: model.DeleteCluster, cluster: Cluster, caller: Caller) -> Result:
+        if cluster.deletion_protection:
+            raise invalid(
+                f"cluster {cluster.identifier} has deletion protection enabled: turn it off first",
+                "deletionProtectionEnabled",
+            )
+        for other in self._store.all():
+            if (
+                other.status in ("CREATING", "PENDING_SETUP")
+                and other.source
+                and other.source.identifier == cluster.identifier
+            ):
+                raise _conflict(cluster, f"is the source of cluster {other.identifier}, which is still {other.status}")
+        if cluster.status == "ACTIVE" and any(peer.status == "ACTIVE" for peer in self._peers(cluster)):
+            cluster = replace(cluster, status="PENDING_DELETE")
+        elif cluster.status not in ("DELETING", "PENDING_DELETE"):
+            for peer in self._peers(cluster) if cluster.status in ("CREATING", "FAILED") else ():  # they go with it
+                caller.require("DeleteCluster", self._arn(peer), peer.policy)
+                if peer.deletion_protection:
+                    message = f"the peer {self._arn(peer)} has deletion protection enabled: turn it off first"
+                    raise invalid(message, "deletionProtectionEnabled")
+            cluster = replace(cluster, status="DELETING", failure=None)
+        return cluster, self._summary(cluster)
+
+    def _vpc_endpoint(self, request: model.ById, cluster: Cluster, caller: Caller) -> Result:
+        """Return the cluster's endpoint, which is private for the clients in `source_vpcs`."""
+        return cluster, {
+            "serviceName": f"com.amazonaws.{self._settings.region}.dsql-boreal",
+            "clusterVpcEndpoint": self._settings.endpoint(cluster.identifier),
+        }
+
+    def _summary(self, cluster: Cluster) -> Response:
+        return {
+            "identifier": cluster.identifier,
+            "arn": self._arn(cluster),
+            "status": cluster.status,
+            "creationTime": cluster.created_at,
+        }
+
+    async def _key_problem(self, cluster: Cluster) -> str:
+        """Ask the KMS, and return why the cluster's key cannot be used, or ""."""
+        data = self._store.directory(cluster.identifier) / DATA_NAME
+        checked = asyncio.get_running_loop().run_in_executor(
+            self._kms_threads, check_access, data, cluster.kms_key, not self._settings.isolate_accounts
+        )
+        try:
+            await asyncio.wait_for(checked, KMS_SECONDS_MAX)
+        except EncryptionError as error:
+            return f"{error}. {error.next_step}"
+        except TimeoutError:
+            return f"the KMS of {cluster.kms_key} did not answer within {KMS_SECONDS_MAX:g} s"
+        return ""
+
+    async def _encryption(self, cluster: Cluster) -> Response:
+        # The model has no value for "not encrypted". Terraform's provider fails without a type, so only the status
+        # is left out.
+        details = {"encryptionType": model.DEFAULT_KEY}
+        if cluster.is_customer_key:
+            details = {"encryptionType": "CUSTOMER_MANAGED_KMS_KEY", "kmsKeyArn": cluster.kms_key}
+        if cluster.kms_key:
+            details["encryptionStatus"] = "KMS_KEY_INACCESSIBLE" if await self._key_problem(cluster) else "ENABLED"
+        return details
+
+    async def _describe(self, cluster: Cluster) -> Response:
+        recovery: Response = {"recoveryPeriodInDays": cluster.recovery_days}
+        if cluster.recovery_days and cluster.status == "ACTIVE":
+            recovery["earliestRecoverableTime"] = cluster.earliest_recoverable(time.time())
+        response = self._summary(cluster) | {
+            "deletionProtectionEnabled": cluster.deletion_protection,
+            "endpoint": self._settings.endpoint(cluster.identifier),
+            "tags": cluster.tags,
+            "recoveryDetails": recovery,
+            "encryptionDetails": await self._encryption(cluster),
+        }
+        if cluster.source is not None:
+            arn = self._settings.cluster_arn(cluster.account, cluster.source.identifier)
+            response["source"] = {"pointInTime": {"sourceClusterArn": arn}}
+        if cluster.peers or cluster.status == "PENDING_SETUP":
+            witness = {"witnessRegion": cluster.witness_region} if cluster.witness_region else {}
+            response["multiRegionProperties"] = {
+                "clusters": [*map(self._arn, [cluster, *self._peers(cluster)])],
+                **witness,
+            }
+        if cluster.status == "ACTIVE" and time.time() - cluster.created_at > (
+            idle := self._settings.idle_status_seconds
+        ):
+            with contextlib.suppress(FileNotFoundError):  # it has just been deleted
+                if await self._store.asleep_seconds(cluster.identifier) > idle:
+                    response["status"] = "IDLE"
+        if cluster.failure is not None:
+            response["statusReason"] = msgspec.to_builtins(cluster.failure)
+        return response
+
+    # ── policies ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _get_policy(self, request: model.ById, cluster: Cluster, caller: Caller) -> Result:
+        if not cluster.policy:
+            raise _not_found(cluster.identifier, f"cluster {cluster.identifier} has no policy", "policy")
+        return cluster, {"policy": cluster.policy, "policyVersion": str(cluster.policy_version)}
+
+    def _put_policy(self, request: model.PutClusterPolicy, cluster: Cluster, caller: Caller) -> Result:
+        _require_version(cluster, request.expected_policy_version)
+        cluster = self._with_policy(cluster, request.policy, caller, request.bypass_policy_lockout_safety_check)
+        return cluster, {"policyVersion": str(cluster.policy_version)}
+
+    def _delete_policy(self, request: model.DeleteClusterPolicy, cluster: Cluster, caller: Caller) -> Result:
+        _, current = self._get_policy(request, cluster, caller)
+        _require_version(cluster, request.expected_policy_version)
+        return replace(cluster, policy=""), {"policyVersion": current["policyVersion"]}
+
+    def _with_policy(self, cluster: Cluster, policy: str, caller: Caller, may_lock_out: bool) -> Cluster:
+        try:
+            parse_policy(policy)
+        except InvalidPolicy as error:
+            raise invalid(str(error)) from error
+        if not may_lock_out and not caller.may("PutClusterPolicy", self._arn(cluster), policy):
+            raise invalid(
+                f"the policy would prevent {caller.key.principal} from changing it again: allow dsql:PutClusterPolicy, "
+                "or set bypassPolicyLockoutSafetyCheck"
+            )
+        return replace(cluster, policy=policy, policy_version=cluster.policy_version + 1)
+
+    # ── tags ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _tag(self, request: model.TagResource, cluster: Cluster, caller: Caller) -> Result:
+        tags = _tagged(request, cluster).tags | _without_reserved_keys(request.tags)
+        if len(tags) > model.TAGS_MAX:
+            raise over_quota(cluster.identifier, "tags_max", f"a resource can have at most {model.TAGS_MAX} tags")
+        return _with_tags(request, cluster, tags), {}
+
+    def _untag(self, request: model.UntagResource, cluster: Cluster, caller: Caller) -> Result:
+        tags = {key: text for key, text in _tagged(request, cluster).tags.items() if key not in request.tag_keys}
+        return _with_tags(request, cluster, tags), {}
+
+    # ── streams ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _create_stream(self, request: model.CreateStream, cluster: Cluster, caller: Caller) -> Result:
+        target, settings = request.target_definition.kinesis, self._settings
+        if caller.key.account != cluster.account:  # it would use the roles of the cluster's account
+            raise ApiError("AccessDeniedException", "only the cluster's own account can create a stream")
+        if cluster.policy:  # the target gets the data without the policy, which would be a way around a Deny
+            caller.require("DeleteClusterPolicy", self._arn(cluster), cluster.policy)
+        stream = Stream(
+            identifier=new_identifier(),
+            cluster=cluster.identifier,
+            number=max(each.last_stream_number for each in (cluster, *self._peers(cluster))) + 1,
+            target_arn=target.stream_arn,
+            role_arn=target.role_arn,
+            created_at=round(time.time(), 3),
+            tags=_without_reserved_keys(request.tags),
+        )
+        response = self._stream_summary(cluster, stream) | _STREAM_OPTIONS
+        if request.tags:
+            caller.require("TagResource", response["arn"], cluster.policy)
+        if cluster.status != "ACTIVE":
+            raise invalid(f"cluster {cluster.identifier} is {cluster.status}, but a new stream needs it to be ACTIVE")
+        if refusal := settings.stream_refusal(cluster.account, stream.target_arn, stream.role_arn):
+            raise invalid(refusal)
+        if stream.region != settings.region:
+            raise invalid(f"streamArn must be in the cluster's region, {settings.region}")
+        if importlib.util.find_spec("boto3") is None:
+            raise invalid("streams need the package boto3: install the service with the extra `kinesis`", "other")
+        if len(cluster.streams) >= STREAMS_MAX:
+            raise over_quota(cluster.identifier, "streams_max", f"a cluster can have at most {STREAMS_MAX} streams")
+        return replace(cluster, streams=(*cluster.streams, stream), last_stream_number=stream.number), response
+
+    def _list_streams(self, request: model.ListStreams, cluster: Cluster, caller: Caller) -> Result:
+        found = sorted(each.identifier for each in cluster.streams if each.identifier > (request.next_token or ""))
+        page = found[: request.max_results]
+        streams = [self._stream_summary(cluster, _stream(cluster, each)) for each in page]
+        return cluster, {"streams": streams} | ({"nextToken": page[-1]} if len(found) > len(page) else {})
+
+    async def _get_stream(self, request: model.GetStream, caller: Caller) -> Response:
+        cluster = self._find(request.identifier, "GetStream", caller, request.stream_identifier)
+        stream = _stream(cluster, request.stream_identifier)
+        if stream.is_live and cluster.kms_key and await self._key_problem(cluster):  # no node can run to report it
+            stream = replace(stream, state=StreamState("IMPAIRED", "CLUSTER_CMK_INACCESSIBLE"), updated_at=time.time())
+        response = self._stream_summary(cluster, stream) | _STREAM_OPTIONS | {"tags": stream.tags}
+        response["targetDefinition"] = {"kinesis": {"streamArn": stream.target_arn, "roleArn": stream.role_arn}}
+        if stream.state.error is not None:
+            response["statusReason"] = {"error": stream.state.error, "updatedAt": stream.updated_at}
+        return response
+
+    def _delete_stream(self, request: model.DeleteStream, cluster: Cluster, caller: Caller) -> Result:
+        stream = replace(_stream(cluster, request.stream_identifier), state=StreamState("DELETING"))
+        return _with_stream(cluster, stream), self._stream_summary(cluster, stream)
+
+    def _stream_summary(self, cluster: Cluster, stream: Stream) -> Response:
+        return {
+            "clusterIdentifier": cluster.identifier,
+            "streamIdentifier": stream.identifier,
+            "arn": self._arn(cluster) + _STREAM + stream.identifier,
+            "status": stream.state.status,
+            "creationTime": stream.created_at,
+        }
+
+
+def _resource(request: model.ById | model.ByArn) -> tuple[str, str | None]:
+    """Return the ID or ARN of a request's cluster, and the ID of its stream if it names one."""
+    if isinstance(request, model.ById):
+        return request.identifier, request.stream_identifier if isinstance(request, model.DeleteStream) else None
+    cluster, separator, stream = request.resource_arn.partition(_STREAM)
+    return cluster, stream if separator else None
+
+
+def _stream(cluster: Cluster, identifier: str) -> Stream:
+    if (stream := cluster.stream(identifier)) is None:
+        raise _not_found(identifier, f"cluster {cluster.identifier} has no stream {identifier}", "stream")
+    return stream
+
+
+def _with_stream(cluster: Cluster, new: Stream) -> Cluster:
+    return replace(cluster, streams=tuple([new if each.number == new.number else each for each in cluster.streams]))
+
+
+def _tagged(request: model.ByArn, cluster: Cluster) -> Cluster | Stream:
+    return cluster if (stream := _resource(request)[1]) is None else _stream(cluster, stream)
+
+
+def _with_tags(request: model.ByArn, cluster: Cluster, tags: dict[str, str]) -> Cluster:
+    new = replace(_tagged(request, cluster), tags=tags)
+    return _with_stream(cluster, new) if isinstance(new, Stream) else new
+
+
+def _identifier(name: str) -> str:
+    """Return the cluster ID in an ARN, or `name` if it is an ID."""
+    return name.rpartition("/")[2]
+
+
+def _receipt(request: model.Shape, caller: Caller) -> Receipt | None:
+    """Return the receipt of a request that has a client token. Each principal has its own tokens."""
+    token = getattr(request, "client_token", None)
+    if token is None:
+        return None
+    content = msgspec.json.encode((type(request).__name__, request), order="sorted")
+    return Receipt(f"{caller.key.principal} {token}", hashlib.sha256(content).hexdigest())
+
+
+def _is_retry(receipt: Receipt | None, earlier: Receipt | None) -> bool:
+    """Check whether two calls are the same. Raise ConflictException if they only share their token."""
+    if receipt is None or earlier is None or receipt.token != earlier.token:
+        return False
+    if receipt.digest != earlier.digest:
+        raise ApiError("ConflictException", "the clientToken has already been used with other parameters")
+    return True
+
+
+def _require_version(cluster: Cluster, expected: str | None) -> None:
+    current = str(cluster.policy_version) if cluster.policy else None
+    if expected not in (None, current):
+        raise _conflict(cluster, f"has policy version {current}, not {expected}" if current else "has no policy")
+
+
+def _without_reserved_keys(tags: dict[str, str]) -> dict[str, str]:
+    for key in tags:
+        if key.lower().startswith("aws:"):
+            raise invalid(f"the tag key {key} is reserved, because it starts with aws:")
+    return tags
+
+
+def _time(seconds: float) -> str:
+    return datetime.fromtimestamp(seconds, UTC).isoformat()
+
+
+def _not_found(name: str, message: str, kind: str = "cluster") -> ApiError:
+    return ApiError("ResourceNotFoundException", message, resourceId=name, resourceType=kind)
+
+
+def _require_recoverable(source: Cluster, seconds: float, now: float) -> None:
+    if not source.recovery_days:
+        raise invalid(f"cluster {source.identifier} cannot be a source, because its recoveryPeriodInDays is 0")
+    earliest = source.earliest_recoverable(now)
+    if not earliest <= seconds <= now:
+        raise invalid(
+            f"cluster {source.identifier} can be recovered from {_time(earliest)} to {_time(now)}, but not to "
+            f"{_time(seconds)}"
+        )
+
+
+def _conflict(cluster: Cluster, predicate: str) -> ApiError:
+    message = f"cluster {cluster.identifier} {predicate}"
+    return ApiError("ConflictException", message, resourceId=cluster.identifier, resourceType="cluster")
+
+
+def over_quota(name: str, quota: str, message: str) -> ApiError:
+    """Return a ServiceQuotaExceededException for the cluster `name`."""
+    members = {"resourceId": name, "resourceType": "cluster", "serviceCode": "dsql", "quotaCode": quota}
+    return ApiError("ServiceQuotaExceededException", message, **members)

@@ -1,0 +1,319 @@
+"""The client port of all clusters. It finds a client's cluster by the TLS server name (SNI) and hands it over.
+
+    accept ─▶ GSSENCRequest: "N" ─▶ SSLRequest: "S" ─▶ ClientHello ─▶ the socket and the bytes read go to the cluster
+                 └─ CancelRequest ─▶ the cluster that issued the key       └─ no such cluster: handshake, ErrorResponse
+
+The cluster does the handshake itself, so it sees the client's address, and the router is not in the path of queries.
+A client that starts with TLS and does not offer the ALPN protocol `postgresql` speaks HTTPS, and is routed likewise.
+
+The router does the handshake only if the server name leads to no cluster. It then relays the session if the startup
+packet has an `amzn-cluster-id`, and otherwise delivers the error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import socket
+import struct
+from collections.abc import Sequence
+
+from deploy.control.service.channel import Client
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.supervisor import Destinations
+from deploy.server.node.file_limits import descriptor_limit
+from frontend.errors import SqlError
+from frontend.http.errors import HttpError
+from frontend.wire.codec import messages
+from frontend.wire.keepalive import DEFAULTS
+from frontend.wire.startup import CLUSTER_ID_OPTIONS
+from frontend.wire.tls import ALPN, FIRST_BYTE, ServerTls, TlsChannel
+from journal import system
+from journal.pending_connections import PendingConnections
+
+logger = logging.getLogger(__name__)
+
+INPUT_BYTES_MAX = 32 << 10
+"""Limit on all that the router reads from a client. A real ClientHello has up to 2 kB.
+
+It counts ciphertext, because TLS can consume any amount of input without producing plaintext.
+"""
+COUNT_MAX = 2048
+"""Limit on the connections that the router is talking to, and also on those that wait for their cluster.
+
+Half as many may be relayed, because each of those takes two file descriptors.
+"""
+ADDRESS_COUNT_MAX = 32
+SECONDS_MAX = 20.0
+"""Time for a client to name its cluster, and to receive an error."""
+_ACCEPT_PAUSE_SECONDS = 0.1
+_RELAY_BYTES = 64 << 10
+_NO_CLUSTER = ("08004", "08006")
+_SERVER_NAME, _ALPN = 0, 16
+_RECORD_HEADER = struct.Struct("!BHH")
+_CANCEL = struct.Struct("!III")
+
+
+class ClientConnection:
+    """A client socket and its unread input. Methods raise OSError if the client leaves or exceeds a limit."""
+
+    def __init__(self, client: socket.socket) -> None:
+        self.socket = client
+        self.buffer = b""
+        self.tls: TlsChannel | None = None
+        self._loop = asyncio.get_running_loop()
+        self._allowed_bytes = INPUT_BYTES_MAX
+
+    def abort(self) -> None:
+        """Make the pending read fail, which ends the connection's task."""
+        with contextlib.suppress(OSError):  # the client has already reset the connection
+            self.socket.shutdown(socket.SHUT_RDWR)
+
+    async def peek(self, count: int) -> bytes:
+        """Wait for the first `count` unread bytes, and return them without consuming them."""
+        while len(self.buffer) < count:
+            if not self._allowed_bytes or not (data := await self._loop.sock_recv(self.socket, self._allowed_bytes)):
+                raise ConnectionAbortedError
+            self._allowed_bytes -= len(data)
+            await self._received(data)
+        return self.buffer[:count]
+
+    async def packet(self) -> bytes:
+        """Consume a startup packet and return it without its length."""
+        length = int.from_bytes(await self.peek(4))
+        if not 8 <= length <= messages.STARTUP_BYTES_MAX + 4:
+            raise ConnectionAbortedError  # like PostgreSQL, send no response to what is not its protocol
+        packet = (await self.peek(length))[4:]
+        self.buffer = self.buffer[length:]
+        return packet
+
+    async def client_hello(self) -> bytes:
+        """Return the body of the ClientHello, which may span several records, without consuming it."""
+        offset, hello = 0, b""
+        while len(hello) < 4 + int.from_bytes(hello[1:4]):
+            start = offset + _RECORD_HEADER.size
+            kind, _, length = _RECORD_HEADER.unpack_from(await self.peek(start), offset)
+            if kind != FIRST_BYTE or not length:
+                raise ConnectionAbortedError
+            offset = start + length
+            hello += (await self.peek(offset))[start:]
+        return hello[4:]
+
+    async def start_tls(self, tls: ServerTls) -> None:
+        """Treat the unread input and all that follows as TLS."""
+        self.tls, hello, self.buffer = TlsChannel(tls.context), self.buffer, b""
+        await self._received(hello)
+
+    async def send(self, data: bytes) -> None:
+        """Send data, encrypted if TLS has started."""
+        await self._loop.sock_sendall(self.socket, data if self.tls is None else self.tls.encrypt(data))
+
+    async def refuse_http(self, error: SqlError) -> None:
+        """Respond to an HTTP request with an error."""
+        body = HttpError.of(error).body
+        status = b"404 Not Found" if error.sqlstate in _NO_CLUSTER else b"503 Service Unavailable"
+        head = b"HTTP/1.1 %b\r\nContent-Type: application/json\r\nContent-Length: %d\r\nConnection: close\r\n\r\n"
+        await self.send(head % (status, len(body)) + body)
+        await self.peek(INPUT_BYTES_MAX)  # closing with unread input would reset the connection, and lose the response
+
+    async def relay(self, cluster: socket.socket) -> None:
+        """Copy between the client's TLS session and a non-blocking socket until either side closes."""
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        if system.TCP_KEEPIDLE is not None:
+            self.socket.setsockopt(socket.IPPROTO_TCP, system.TCP_KEEPIDLE, DEFAULTS["tcp_keepalives_idle"])
+        pumps = [self._loop.create_task(pump(cluster)) for pump in (self._to_cluster, self._to_client)]
+        try:
+            ended, _ = await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for pump in pumps:
+                pump.cancel()
+            await asyncio.gather(*pumps, return_exceptions=True)
+        ended.pop().result()
+
+    async def _to_cluster(self, cluster: socket.socket) -> None:
+        assert self.tls is not None
+        while not self.tls.closed_by_peer and (data := await self._loop.sock_recv(self.socket, _RELAY_BYTES)):
+            with contextlib.suppress(ConnectionError):  # the cluster has closed, and its last error may still be unread
+                await self._loop.sock_sendall(cluster, self.tls.receive(data))
+            await asyncio.sleep(0)  # neither call yields while its socket is ready
+
+    async def _to_client(self, cluster: socket.socket) -> None:
+        while data := await self._loop.sock_recv(cluster, _RELAY_BYTES):
+            await self.send(data)
+            await asyncio.sleep(0)
+
+    async def _received(self, data: bytes) -> None:
+        if self.tls is not None:
+            data = self.tls.receive(data)
+            await self._loop.sock_sendall(self.socket, self.tls.outgoing())
+        self.buffer += data
+
+
+class Router:
+    """Routes the clients of the listening sockets to their clusters.
+
+    Attributes:
+        tls: The configuration with which errors are delivered and sessions are relayed.
+    """
+
+    def __init__(self, settings: ServiceSettings, supervisor: Destinations, tls: ServerTls) -> None:
+        self.tls = tls
+        self._settings = settings
+        self._supervisor = supervisor
+        self._count_max = min(COUNT_MAX, descriptor_limit() // 4)
+        self._pending = PendingConnections(self._count_max, ADDRESS_COUNT_MAX, SECONDS_MAX)
+        self._waiting = PendingConnections(self._count_max, self._count_max, math.inf)
+        self._relayed_count = 0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def run(self, sockets: Sequence[socket.socket]) -> None:
+        """Accept and route clients until the task is canceled."""
+        await asyncio.gather(*map(self._accept, sockets))
+
+    async def _accept(self, listening: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                client, address = await loop.sock_accept(listening)
+            except OSError as error:
+                logger.warning("could not accept a connection: %s", error)
+                await asyncio.sleep(_ACCEPT_PAUSE_SECONDS)
+                continue
+            task = loop.create_task(self._serve(ClientConnection(client), *address[:2]))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+            await asyncio.sleep(0)  # a full backlog must not starve the connections that were accepted
+
+    async def _serve(self, connection: ClientConnection, address: str, port: int) -> None:
+        self._pending.enter(connection, address)
+        try:
+            connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await self._route(connection, address, port)
+        except OSError as error:  # includes ssl.SSLError
+            logger.debug("dropped a connection from %s: %r", address, error)
+        finally:
+            self._pending.leave(connection)
+            connection.socket.close()
+
+    async def _route(self, connection: ClientConnection, address: str, port: int) -> None:
+        is_direct = (await connection.peek(1))[0] == FIRST_BYTE
+        if not is_direct:
+            packet = await connection.packet()
+            if messages.startup_code(packet) == messages.GSSENC_REQUEST:
+                await connection.send(b"N")
+                packet = await connection.packet()
+            if messages.startup_code(packet) != messages.SSL_REQUEST:
+                refusal = SqlError(
+                    "08P01", "unable to accept connection, SSL is mandatory", hint="Use sslmode=require."
+                )
+                await self._finish(connection, packet, refusal)
+                return
+            if connection.buffer:  # it may have been injected before the handshake (CVE-2021-23214)
+                refusal = messages.protocol_violation("received unencrypted data after SSL request")
+                await self._finish(connection, packet, refusal)
+                return
+            await connection.send(b"S")
+        hello = await connection.client_hello()
+        is_https = is_direct and bytes([len(ALPN)]) + ALPN.encode() not in _extension(hello, _ALPN)
+        client = Client(address, port, "https" if is_https else "direct_tls" if is_direct else "tls", connection.buffer)
+        self._pending.leave(connection)
+        try:
+            await self._hand_over(server_name(hello), connection.socket, client)
+        except SqlError as error:
+            self._pending.enter(connection, address)
+            await self._end_tls(connection, client, error)
+
+    async def _end_tls(self, connection: ClientConnection, client: Client, refusal: SqlError) -> None:
+        """Do the handshake of a client that could not be handed over, and then relay or refuse it."""
+        await connection.start_tls(self.tls)
+        if client.protocol == "https" and (await connection.peek(1)).isalpha():
+            await connection.refuse_http(refusal)
+            return
+        packet = await connection.packet()
+        try:
+            if refusal.sqlstate in _NO_CLUSTER and (identifier := _cluster_option(packet)):
+                received = (len(packet) + 4).to_bytes(4) + packet + connection.buffer
+                await self._relay(identifier, connection, Client(client.address, client.port, "plain", received))
+                return
+        except SqlError as error:
+            refusal = error
+        await self._finish(connection, packet, refusal)
+
+    async def _relay(self, identifier: str, connection: ClientConnection, client: Client) -> None:
+        if self._relayed_count >= self._count_max // 2:
+            message = "unable to accept connection, too many clients use amzn-cluster-id"
+            raise SqlError("53300", message, hint="Connect to the cluster's endpoint, or try again later.")
+        here, there = socket.socketpair()
+        self._pending.leave(connection)  # the cluster limits the login from here on
+        self._relayed_count += 1
+        try:
+            with there:
+                await self._hand_over(identifier, there, client)
+            here.setblocking(False)
+            await connection.relay(here)
+        except SqlError:
+            self._pending.enter(connection, client.address)
+            raise
+        finally:
+            self._relayed_count -= 1
+            here.close()
+
+    async def _hand_over(self, name: str, accepted: socket.socket, client: Client) -> None:
+        if not name:
+            raise SqlError(
+                "08006",
+                "unable to accept connection, SNI was not received",
+                hint=f"Connect to the host name {self._settings.endpoint('ID')}, not to an address, with a driver that "
+                "supports server name indication (SNI), or add the option -c amzn-cluster-id=ID.",
+            )
+        identifier = name.partition(".")[0]
+        if self._supervisor.offer(identifier, accepted, client):
+            return
+        try:
+            # Refusing the newcomer would let the clients of one stalled cluster keep all other clusters asleep.
+            async with asyncio.timeout(None) as eviction:
+                with self._waiting.counting(client.address, lambda: eviction.reschedule(0)):
+                    await self._supervisor.hand_over(identifier, accepted, client)
+        except TimeoutError:
+            message = "unable to accept connection, too many clients are waiting for their clusters"
+            raise SqlError("53300", message, hint="Try again later.") from None
+
+    async def _finish(self, connection: ClientConnection, packet: bytes, refusal: SqlError) -> None:
+        """Answer the last packet of a client that is not handed over: pass on a CancelRequest, and refuse any other."""
+        if messages.startup_code(packet) != messages.CANCEL_REQUEST:
+            await connection.send(messages.error_response(refusal, severity="FATAL"))
+        elif len(packet) == _CANCEL.size:
+            self._supervisor.cancel(*_CANCEL.unpack(packet)[1:])
+
+
+def _cluster_option(packet: bytes) -> str:
+    """Return the `amzn-cluster-id` of a StartupMessage, or "". Raise SqlError if the message is malformed."""
+    if messages.startup_code(packet) >> 16 != 3:
+        return ""
+    parameters = messages.parse_startup(packet)
+    settings = dict(messages.parse_options(parameters.get("options", ""))) | parameters
+    return next((settings[name] for name in CLUSTER_ID_OPTIONS if name in settings), "")
+
+
+def server_name(hello: bytes) -> str:
+    """Return the lower-case server name in the body of a ClientHello, or "" if it has none or is malformed.
+
+    See RFC 6066, section 3: a list holds one name, after the list's length and the name's type and length.
+    """
+    return _extension(hello, _SERVER_NAME)[5:].decode("latin-1").lower()
+
+
+def _extension(hello: bytes, wanted: int) -> bytes:
+    """Return the data of an extension in the body of a ClientHello (RFC 8446, section 4.1.2), or b""."""
+    offset = 2 + 32  # version and random
+    for length_bytes in (1, 2, 1):  # session ID, cipher suites, compression methods
+        offset += length_bytes + int.from_bytes(hello[offset : offset + length_bytes])
+    offset += 2  # length of the extensions
+    while offset + 4 <= len(hello):
+        kind, length = struct.unpack_from("!HH", hello, offset)
+        if kind == wanted:
+            return hello[offset + 4 : offset + 4 + length]
+        offset += 4 + length
+    return b""

@@ -1,0 +1,294 @@
+"""The composition root of `boreal serve`.
+
+    API port ────────▶ API ──▶ cluster records
+    PostgreSQL port ─▶ router ─┬─▶ supervisor ──▶ fork server ──fork──▶ one process for each cluster that is awake
+    service.sock ─▶ commands ──┘
+
+The service holds the lock on its directory. It keeps no state that is not on disk, so it can be killed at any time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import os
+import signal
+import socket
+from collections.abc import Awaitable, Callable, Collection, Coroutine
+from functools import partial
+from pathlib import Path
+from typing import Any, Protocol
+
+import msgspec
+import sdnotify
+
+from deploy.control.service.api import Calls, serve_api
+from deploy.control.service.clusters import ClusterStore
+from deploy.control.service.fork_server import ForkServer
+from deploy.control.service.isolation import public_environment
+from deploy.control.service.lifecycle import Lifecycle
+from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.metrics import ServiceMetrics
+from deploy.control.service.operations import Operations
+from deploy.control.service.restores import Adopter, serve_restore
+from deploy.control.service.router import Router
+from deploy.control.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
+from deploy.control.service.stream_host import StreamHost
+from deploy.control.service.supervisor import Destinations, Supervisor
+from deploy.server import logs
+from deploy.server.admin.api import SERVICE_SOCKET_NAME
+from deploy.server.certificates import LocalTls, derive_secret, ensure_local_tls
+from deploy.server.client_environment import admin_key, client_variables, publish
+from deploy.server.config import ConfigError
+from deploy.server.data_directory import lock
+from deploy.server.node.process import keep_watchdog
+from frontend.errors import SqlError
+from frontend.http.connections import HttpConnections
+from frontend.http.lazy_listener import listen
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
+from frontend.wire.tls import load_server_tls
+from journal import system
+from journal.durable_files import replace_file
+from journal.errors import BorealError
+
+logger = logging.getLogger(__name__)
+
+RENEWAL_CHECK_SECONDS = 86_400.0
+
+
+class Fleet(Adopter, Protocol):
+    """A host's part in a fleet (`deploy.control.fleet.host`). It calls `on_regions` when `calls.regions` changes."""
+
+    calls: Calls
+    destinations: Destinations
+    on_regions: Callable[[], None]
+
+    async def join(self) -> None:
+        """Wait until the host can serve clients."""
+
+    def leave(self) -> None:
+        """Tell the other hosts that this one is stopping."""
+
+    async def close(self) -> None:
+        """End all work, after the clusters have stopped."""
+
+
+FleetFactory = Callable[[ServiceSettings, ClusterStore, Supervisor, Lifecycle, Maintenance, list[socket.socket]], Fleet]
+
+
+def prepare_directory(settings: ServiceSettings) -> None:
+    """Check the settings and create the service's directory. Raise ConfigError or OSError."""
+    settings.cluster_config()  # reports invalid settings before anything is changed
+    os.umask(0o077)
+    settings.directory.mkdir(0o700, parents=True, exist_ok=True)
+    if (settings.directory / "journal").exists():
+        raise ConfigError(f"data_directory {settings.directory} belongs to a single node; the service needs its own")
+
+
+def run_service(
+    settings: ServiceSettings,
+    announce: Callable[[str], None],
+    *,
+    shows_secret: bool,
+    fleet_of: FleetFactory | None = None,
+) -> None:
+    """Run the service in this process until SIGTERM or SIGINT, and then drain it.
+
+    Args:
+        announce: Receives the start-up message once clients can connect.
+        shows_secret: Include the secret of the access key in that message.
+        fleet_of: Makes the service a host of a fleet.
+
+    Raises:
+        BorealError, OSError: The service cannot start; for example, its directory or a port is in use.
+    """
+    if fleet_of is None and (settings.fleet_seeds or settings.fleet_key_file.exists()):
+        raise ConfigError(f"{settings.directory} belongs to a fleet: set fleet_host, or start it with its --regions")
+    prepare_directory(settings)
+    system.raise_file_limit()
+    logs.configure(settings.log_level, settings.log_format)
+    environment = public_environment() if settings.isolate_accounts else None
+    with lock(settings.directory), contextlib.closing(ForkServer(environment)) as forks:
+        asyncio.run(_serve(settings, forks, fleet_of, announce, shows_secret=shows_secret))
+
+
+async def _serve(
+    settings: ServiceSettings,
+    forks: ForkServer,
+    fleet_of: FleetFactory | None,
+    announce: Callable[[str], None],
+    *,
+    shows_secret: bool,
+) -> None:
+    loop, notifier = asyncio.get_running_loop(), sdnotify.SystemdNotifier()
+    stop, reload = asyncio.Event(), asyncio.Event()
+    for number, event in ((signal.SIGTERM, stop), (signal.SIGINT, stop), (signal.SIGHUP, reload)):
+        loop.add_signal_handler(number, event.set)
+    async with contextlib.AsyncExitStack() as closing:
+
+        def spawn(work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
+            task = loop.create_task(work)
+            closing.callback(task.cancel)
+            return task
+
+        pg_sockets = await _listen("pg_port", settings.pg_host, settings.pg_port, closing)
+        api_sockets = await _listen("api_port", settings.api_host, settings.api_port, closing)
+        settings = msgspec.structs.replace(
+            settings, pg_port=pg_sockets[0].getsockname()[1], api_port=api_sockets[0].getsockname()[1]
+        )
+        files = _certificates(settings)
+        store = ClusterStore(settings)
+        if store.isolation is not None:
+            from deploy.control.service.broker import serve_broker
+
+            closing.enter_context(serve_broker(settings, store, store.isolation))
+        else:
+            logger.info("accounts are not isolated: all clusters run as this user (see the setting isolate_accounts)")
+        await forks.loaded()
+        supervisor = Supervisor(settings, store, forks)
+        lifecycle, fleet = Lifecycle(store, supervisor, StreamHost(settings, store, supervisor)), None
+        maintenance = Maintenance(settings, store, supervisor)
+        if fleet_of is not None:
+            fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
+            fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
+            closing.push_async_callback(fleet.close)
+        calls = fleet.calls if fleet is not None else Operations(settings, store, lifecycle)
+        destinations = fleet.destinations if fleet is not None else supervisor
+        router = Router(settings, destinations, load_server_tls(files.certificate_file, files.key_file))
+        # The router outlives the clusters, so that clients are told why they are refused during the drain.
+        joined = spawn(fleet.join() if fleet is not None else asyncio.sleep(0))
+
+        async def route() -> None:
+            await joined
+            await router.run(pg_sockets)
+
+        tasks = [spawn(route()), spawn(stop.wait())]
+        spawn(keep_watchdog(notifier))
+        closing.push_async_callback(supervisor.close)
+        closing.push_async_callback(lifecycle.stop)
+        for cluster in store.all():  # resumes interrupted copies and deletions
+            lifecycle.follow(None, cluster)
+        if fleet is not None:
+            closing.callback(fleet.leave)
+            await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
+            if stop.is_set():
+                return
+            fleet.on_regions = reload.set
+            reload.set()
+        path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
+        command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
+        closing.callback((await asyncio.start_unix_server(command, path)).close)
+        closing.callback(Path(path).unlink, missing_ok=True)
+        routes = ServiceMetrics(settings, store, supervisor).routes
+        api = await closing.enter_async_context(
+            serve_api(settings, calls, destinations, api_sockets, router.tls, routes)
+        )
+        tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
+        tasks.append(spawn(maintenance.run()))
+        message = _publish(settings, files, shows_secret=shows_secret)
+        closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
+        notifier.notify("READY=1")
+        announce(message)
+        ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        notifier.notify("STOPPING=1")
+        ended.pop().result()  # raises the error of a task that has failed
+
+
+async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncExitStack) -> list[socket.socket]:
+    try:
+        return [closing.enter_context(each) for each in await listen(host, port)]
+    except (OSError, UnicodeError) as error:
+        refusal = ConfigError(f"{setting} {port} on {host}: {error}")
+        if isinstance(error, OSError) and error.errno == errno.EADDRINUSE:
+            refusal.next_step = "Stop the program that uses the port, or choose others with --pg-port and --api-port."
+        raise refusal from error
+
+
+def _api_name(settings: ServiceSettings) -> str:
+    """Return the host in the API's URL. A wildcard address has no name of its own, so it gets one in the zone."""
+    is_unnamed = settings.api_host in ("", "0.0.0.0", "::") or (settings.fleet_host and settings.api_uses_tls)
+    return f"api.{settings.zone}" if is_unnamed else settings.api_host
+
+
+def _certificates(settings: ServiceSettings, regions: Collection[str] = ()) -> LocalTls:
+    """Create or renew the server certificate. A change of its names replaces the CA, so it has as few as possible."""
+    if settings.fleet_host:  # all hosts have the same CA, for the whole domain
+        names = [f"*.dsql.{region}.{settings.domain}" for region in {settings.region, *regions}]
+        shared = (derive_secret(settings.read_fleet_key(), "clients"), settings.domain)
+        return ensure_local_tls(settings.tls_directory, names, shared)
+    name = _api_name(settings)
+    has_own_name = settings.api_uses_tls and name.partition(".")[2] != settings.zone
+    return ensure_local_tls(settings.tls_directory, [f"*.{settings.zone}", *([name] if has_own_name else [])])
+
+
+async def _renew(
+    settings: ServiceSettings,
+    calls: Calls,
+    reload: asyncio.Event,
+    router: Router,
+    supervisor: Supervisor,
+    api: HttpConnections,
+) -> None:
+    """Renew the certificate if it expires soon, and put it to use: daily, and whenever `reload` is set."""
+    while True:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(reload.wait(), RENEWAL_CHECK_SECONDS)
+        reload.clear()
+        try:
+            files = _certificates(settings, calls.regions)
+            router.tls = api.tls = load_server_tls(files.certificate_file, files.key_file)
+        except (BorealError, OSError) as error:
+            logger.error("could not renew the certificates: %s", error)
+        else:
+            supervisor.reload()
+
+
+async def _serve_command(
+    supervisor: Supervisor,
+    restore: Callable[[bytes, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> None:
+    """Serve a restore, or keep a cluster awake until the command disconnects (`deploy.server.admin.api.keep_awake`)."""
+    try:
+        if (line := await reader.readline()).startswith(b"{"):
+            return await restore(line, reader, writer)
+        async with supervisor.awake(line.decode(errors="replace").strip()):
+            writer.write(b"\n")
+            await reader.read(1)
+    except SqlError as error:
+        writer.write(f"{error}\n".encode())
+    except (ConnectionError, ValueError) as error:
+        logger.debug("dropped a local command: %r", error)
+    finally:
+        writer.close()
+
+
+def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) -> str:
+    """Create the first access key, write the files through which clients find the service, and return the message."""
+    key = admin_key(AccessKeys(settings.access_keys_file), settings.cluster_arn(DEFAULT_ACCOUNT, "*"))
+    variables = client_variables(
+        key=key, region=settings.region, host=settings.pg_host, port=settings.pg_port, tls=files
+    )
+    name = _api_name(settings)
+    url = f"{'https' if settings.api_uses_tls else 'http'}://{f'[{name}]' if ':' in name else name}:{settings.api_port}"
+    variables |= {"AWS_ENDPOINT_URL_DSQL": url, "CLUSTER_ZONE": settings.zone}
+    if settings.api_uses_tls:
+        variables["AWS_CA_BUNDLE"] = str(files.bundle_file)
+    addresses = Addresses(
+        api_url=url.replace(f"api.{settings.zone}", "localhost"),  # that name may have no DNS entry yet
+        region=settings.region,
+        pg_address=variables["PGHOSTADDR"],
+        pg_port=settings.pg_port,
+        ca_file=str(files.ca_file),
+        zone=settings.zone,
+    )
+    replace_file(settings.directory / ADDRESSES_NAME, msgspec.json.encode(addresses))
+    return (
+        f"Boreal is ready: API at {url}, clusters {settings.endpoint('ID')} on {settings.pg_host}:{settings.pg_port}"
+        f"   (data in {settings.data_directory})\n\n{publish(variables, settings.directory, shows_secret=shows_secret)}"
+        "\nThen `boreal service create-cluster` or `aws dsql create-cluster` creates a cluster."
+        f"\nSo does the web console at {addresses.api_url}."
+    )

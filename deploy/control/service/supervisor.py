@@ -1,0 +1,568 @@
+"""Starts the process of a cluster on demand, and ends it when it is idle.
+
+    asleep ──a client, or work is due──▶ starting ──Status──▶ serving ──idle, or evicted──▶ retiring ──exit──▶ asleep
+                                                                ▲─────────────a client logged in───┘
+
+Clients are handed over only in the phase `serving`. In other phases they wait here, so a client that races a cluster's
+falling asleep is served by the next process. Every decision is made in `_schedule`, which runs after each change and
+sets one timer. With all clusters asleep and no work due, nothing runs.
+
+A node of a replicated cluster has *demand* while it has a caller, a session, idle time or due work. The fleet then
+*holds* the cluster's nodes on all hosts. A hold keeps a node running but gives it no demand, so holds form no cycle.
+A node with idle sessions pauses instead of exiting (`cluster_process`), and then counts only against the memory limit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import socket
+import time
+from collections.abc import AsyncIterator, Callable, Container
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from deploy.control.service.activity import ClusterActivity
+from deploy.control.service.channel import (
+    Activity,
+    Cancel,
+    Client,
+    Demand,
+    Locked,
+    NodeLoad,
+    PeerSocket,
+    Reload,
+    Sleep,
+    Start,
+    Status,
+    Wake,
+)
+from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore
+from deploy.control.service.fork_server import Child, ForkServer
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
+from deploy.control.service.wake_file import JOBS_NAME, LAG_NAME, is_unfit, read_wake_time
+from frontend.errors import SqlError
+from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
+from journal.proposals.transaction_ids import LEASED_NODES
+from journal.settings import AppliedBy
+
+logger = logging.getLogger(__name__)
+
+STARTING_BYTES = 32 << 20
+"""The least memory that a process counts for, so that a new one has room to grow."""
+SILENT_SECONDS_MAX = 60.0
+"""A process that has started is killed if it sends no heartbeat, or does not stop, within this time."""
+PAUSE_SECONDS = (0.1, 30.0)
+"""The (first, longest) pause before a cluster that has failed is started again. Each failure doubles it."""
+FAILURES_HIDDEN = 2
+"""Clients wait through the pauses after this many failures in a row. During later pauses they get an error."""
+HELD_MEMORY_FACTOR = 1.5
+"""Held nodes are started until all processes together use this multiple of `awake_bytes_max`."""
+PEER_SECONDS_MAX = 1.0
+"""How long a peer's connection waits for a process. It may arrive before the hold that starts one."""
+LATE_SECONDS = 5.0
+"""A process that has sent no heartbeat for this long is reported as not ready."""
+_FULL_RETRY_SECONDS = 0.02
+
+
+@dataclass(eq=False)
+class _Process(Child):
+    sleep_at: float | None = None
+    private_bytes: int = STARTING_BYTES
+    demand: Demand = "active"
+    is_held: bool = False
+    is_paused: bool = False
+    load: NodeLoad | None = None
+    key_numbers: Container[int] = ()  # the node numbers that its cancel keys may have
+
+    @property
+    def takes_clients(self) -> bool:
+        return self.phase == "serving" and self.demand == "active"
+
+    @property
+    def takes_peers(self) -> bool:
+        return self.phase in ("starting", "serving") and not self.is_paused
+
+    def wake(self, *, has_caller: bool) -> None:
+        """Send `Wake` if a caller or a hold needs that."""
+        if has_caller and self.demand in ("ending", "none") and self.channel.offer(Wake(has_demand=True)):
+            self.demand, self.is_paused = "starting", False
+        elif self.is_held and self.is_paused and self.channel.offer(Wake(has_demand=False)):
+            self.is_paused = False
+
+
+@dataclass(eq=False)
+class _Cluster:
+    """A cluster that has a process or will need one. Times are on the monotonic clock.
+
+    Attributes:
+        caller_count: The number of callers that are inside `Supervisor.awake` or waiting in it.
+        handing_over: Held by the one client that polls a full channel. Thousands would use all CPU time.
+        due_at: When the cluster must run even if it has no client.
+        not_before: The end of the pause after a failure.
+    """
+
+    identifier: str
+    process: _Process | None = None
+    caller_count: int = 0
+    waiters: set[asyncio.Future[SqlError | None]] = field(default_factory=set)
+    handing_over: asyncio.Lock = field(default_factory=asyncio.Lock)
+    due_at: float = math.inf
+    not_before: float = 0.0
+    failures: int = 0
+
+    @property
+    def has_demand(self) -> bool:
+        if self.process is None:  # a caller that still waits for room has none
+            return self.caller_count > len(self.waiters)
+        return self.process.demand != "none" or self.caller_count > 0
+
+    def answer(self, error: SqlError | None) -> None:
+        for waiter in self.waiters:
+            if not waiter.done():
+                waiter.set_result(error)
+
+
+class Destinations(Protocol):
+    """Takes clients to their clusters. `Supervisor` describes the methods, and a fleet extends them to other hosts."""
+
+    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+        """Pass a client to a cluster if that needs no waiting."""
+
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+        """Pass a client to a cluster."""
+
+    def cancel(self, process_id: int, secret: int) -> None:
+        """Pass on a CancelRequest."""
+
+
+class Supervisor:
+    """The processes of all clusters. The constructor schedules the wake-ups that the previous service left behind.
+
+    Attributes:
+        failing: The identifiers of the nodes that have failed repeatedly, and have not run well since.
+        unfit: Those of `failing` that are never started again, because the other members reject their files.
+        applied_by: Returns `ReplicaSettings.applied_by` for a node that starts.
+        locked: The identifiers of the nodes that have not started since their KMS key was inaccessible.
+        demanded: The identifiers of the local nodes that have demand.
+        on_demand: Called after `demanded` has changed.
+        on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
+    """
+
+    def __init__(self, settings: ServiceSettings, store: ClusterStore, forks: ForkServer) -> None:
+        self._settings = settings
+        self._store = store
+        self.activity = ClusterActivity(settings)
+        self._forks = forks
+        self._loop = asyncio.get_running_loop()
+        self._clusters: dict[str, _Cluster] = {}
+        self._processes: dict[int, _Process] = {}  # by number
+        self.demanded: frozenset[str] = frozenset()
+        self.on_demand: Callable[[], None] = lambda: None
+        self.on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
+        self._held: frozenset[str] = frozenset()
+        self._removed: dict[str, Cluster] = {}
+        self._others_stopped_at = time.monotonic()
+        self._stopped_at: dict[str, float] = {}  # of the nodes that may have run after `_others_stopped_at`
+        self._scheduled = asyncio.Event()
+        self._is_closed = False
+        members = [each.identifier for each in store.all() if each.membership is not None]
+        self.unfit = {each for each in members if is_unfit(store.directory(each))}
+        self.failing = set(self.unfit)
+        self.applied_by: Callable[[Cluster], AppliedBy] = lambda record: ()
+        self.locked: set[str] = set()
+        self._last_number = 0
+        self._next_start_at = 0.0
+        self._timer: asyncio.Handle | None = None
+        host_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        self._bytes_max = max(settings.awake_bytes_max or host_bytes // 2, STARTING_BYTES)
+        for record in store.all():
+            if (wake_at := read_wake_time(store.directory(record.identifier))) is not None:
+                if not wake_at:  # its process was killed, and may not have exited yet
+                    self._stopped_at[record.identifier] = math.inf
+                due_at = time.monotonic() + wake_at - time.time()
+                self._clusters[record.identifier] = _Cluster(record.identifier, due_at=due_at)
+        self._changed()
+
+    def is_awake(self, identifier: str) -> bool:
+        """Check whether the cluster has a process."""
+        return identifier in self._clusters and self._clusters[identifier].process is not None
+
+    def loads(self) -> dict[str, NodeLoad]:
+        """Return the latest reports of the SQL nodes that have peers and are running, by identifier."""
+        late_at = time.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
+        return {
+            identifier: process.load if process.kill_at > late_at else replace(process.load, is_ready=False)
+            for identifier, cluster in self._clusters.items()
+            if (process := cluster.process) and process.load and process.phase != "stopping" and not process.is_paused
+        }
+
+    def has_lagging_peers(self, identifier: str) -> bool:
+        """Check whether a member may have lacked commits when this node's demand last ended."""
+        return (self._store.directory(identifier) / LAG_NAME).exists()
+
+    def has_jobs(self, identifier: str) -> bool:
+        """Check whether the cluster had webhooks or unfinished jobs when this member last stopped or paused."""
+        return (self._store.directory(identifier) / JOBS_NAME).exists()
+
+    def hold(self, identifiers: frozenset[str]) -> None:
+        """Replace the set of nodes that must run for the sake of others. Ignore those that may not run now."""
+        self._held = frozenset(each for each in identifiers if self._refusal(each) is None)
+        for identifier in self._held - self._clusters.keys():
+            self._clusters[identifier] = _Cluster(identifier)
+        self._changed()
+
+    async def hand_over_peer(self, identifier: str, peer: socket.socket) -> None:
+        """Pass another node's unread socket to a node, if that runs within `PEER_SECONDS_MAX`. This wakes nothing.
+
+        The caller closes its own copy of the socket.
+        """
+        with contextlib.suppress(TimeoutError):  # the peer connects again
+            async with asyncio.timeout(PEER_SECONDS_MAX):
+                while self._refusal(identifier) is None:
+                    process = self._clusters[identifier].process if identifier in self._clusters else None
+                    if process and process.takes_peers and process.channel.offer(PeerSocket(), peer):
+                        return
+                    await self._scheduled.wait()
+
+    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+        """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
+        process = self._clusters[identifier].process if identifier in self._clusters else None
+        return process is not None and process.takes_clients and process.channel.offer(message, client)
+
+    @contextlib.asynccontextmanager
+    async def awake(self, identifier: str) -> AsyncIterator[None]:
+        """Wake the cluster, wait until it is ready, and keep it running inside the block, unless it crashes.
+
+        Raises:
+            SqlError: The cluster does not exist or is not ACTIVE (08004), no room became free for it within
+                `wake_seconds_max` (53300), or it did not start in that time or the service is stopping (57P03).
+        """
+        if (refusal := self._refusal(identifier)) is not None:
+            raise refusal
+        cluster = self._clusters.setdefault(identifier, _Cluster(identifier))
+        cluster.caller_count += 1
+        try:
+            await self._wait_until_ready(cluster, time.monotonic() + self._settings.wake_seconds_max)
+            yield
+        finally:
+            cluster.caller_count -= 1
+            self._changed()
+
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+        """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
+        deadline = time.monotonic() + self._settings.wake_seconds_max
+        async with self.awake(identifier):
+            cluster = self._clusters[identifier]
+            async with cluster.handing_over:
+                while not (await self._wait_until_ready(cluster, deadline)).channel.offer(message, client):
+                    if time.monotonic() > deadline:
+                        raise _cannot_connect("the cluster does not respond", "Try again later.")
+                    await asyncio.sleep(_FULL_RETRY_SECONDS)
+
+    def cancel(self, process_id: int, secret: int) -> None:
+        """Pass a CancelRequest to the nodes that may have issued its key. Members of different clusters share IDs."""
+        for process in self._processes.values():
+            if process_id >> NODE_SHIFT in process.key_numbers and process.demand != "none":
+                process.channel.offer(Cancel(process_id, secret))
+
+    def send(self, identifier: str, message: StreamOrders | Grant) -> None:
+        """Send a message to a node's process, if it has one. A full channel drops a grant, which is requested again."""
+        if identifier in self._clusters and (process := self._clusters[identifier].process) is not None:
+            (process.channel.offer if isinstance(message, Grant) else process.channel.send)(message)
+
+    def reload(self) -> None:
+        """Make the running clusters load the server certificate again."""
+        for identifier, cluster in self._clusters.items():
+            if cluster.process is not None and (record := self._store.get(identifier)) is not None:
+                try:
+                    if (isolation := self._store.isolation) is not None:
+                        isolation.node_config(self._store.node_config(record), is_system=identifier == SYSTEM)
+                except OSError as error:
+                    logger.error("cluster %s: could not renew its certificate: %s", identifier, error)
+                cluster.process.channel.offer(Reload())
+
+    async def remove(self, identifier: str) -> None:
+        """Stop the node until another record of it is saved. Return when its files are no longer in use."""
+        if (record := self._store.get(identifier)) is not None:
+            self._removed[identifier] = record
+        self._held -= {identifier}
+        if identifier in self._clusters:
+            await self._stop(self._clusters[identifier])
+        self.activity.forget(identifier)
+        self.failing.discard(identifier)
+        self.unfit.discard(identifier)
+        self.locked.discard(identifier)
+        if self._stopped_at.get(identifier, math.inf) < math.inf:
+            self._others_stopped_at = max(self._others_stopped_at, self._stopped_at.pop(identifier))
+
+    async def restart(self, identifier: str) -> None:
+        """Drain and stop the node's process, if it has one, so that the next has the settings of its current record."""
+        if identifier in self._clusters:
+            await self._stop(self._clusters[identifier])
+
+    async def close(self) -> None:
+        """Refuse the clients that are waiting, and drain and stop all clusters."""
+        self._is_closed = True
+        await asyncio.gather(*map(self._stop, self._clusters.values()))
+
+    # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _refusal(self, identifier: str) -> SqlError | None:
+        """Return the reason why the cluster must not run, or None."""
+        record = self._store.get(identifier)
+        if self._is_closed:
+            return _cannot_connect("the service is shutting down", "Try again later.")
+        if record is None or record is self._removed.get(identifier):
+            return not_active(self._settings, None)
+        if identifier in self.unfit:
+            return _cannot_connect("this member of the cluster has failed", "The service's log says more.")
+        return None if record.takes_clients else not_active(self._settings, record)
+
+    async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
+        while cluster.process is None or not cluster.process.takes_clients:
+            waiter: asyncio.Future[SqlError | None] = self._loop.create_future()
+            cluster.waiters.add(waiter)
+            self._changed()
+            try:
+                error = await asyncio.wait_for(waiter, deadline - time.monotonic())
+            except TimeoutError:
+                error = _cannot_connect("the cluster is starting up", "Try again later.")
+                if cluster.process is None:
+                    hint = "Try again later, or raise awake_max, awake_bytes_max or wakes_per_second_max."
+                    error = SqlError("53300", "unable to accept connection, too many clusters are awake", hint=hint)
+            finally:
+                cluster.waiters.remove(waiter)
+            if error is not None:
+                raise error
+        return cluster.process
+
+    # ── scheduling ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _changed(self) -> None:
+        if self._timer is None or isinstance(self._timer, asyncio.TimerHandle):
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._loop.call_soon(self._schedule)
+
+    def _schedule(self) -> None:
+        """Start, end and kill processes as the state demands, and set the timer for the next such step."""
+        self._timer, now = None, time.monotonic()
+        times = [math.inf]
+        wanted: list[_Cluster] = []
+        self._removed = {name: record for name, record in self._removed.items() if self._store.get(name) is record}
+        for cluster in list(self._clusters.values()):
+            is_held = cluster.identifier in self._held
+            is_needed = is_held or bool(cluster.waiters)
+            if (process := cluster.process) is not None:
+                process.is_held = is_held
+                if process.kill_if_hung(now):
+                    facts = {"cluster": cluster.identifier}
+                    logger.error("cluster %s: killing a process that hangs", cluster.identifier, extra={"facts": facts})
+                    if not process.pid:
+                        self._forks.close()  # it is the fork server that hangs
+                times.append(process.kill_at)
+                process.wake(has_caller=cluster.caller_count > 0)
+            elif (refusal := self._refusal(cluster.identifier)) or not (is_needed or cluster.due_at < math.inf):
+                cluster.answer(refusal)
+                if not cluster.caller_count:
+                    del self._clusters[cluster.identifier]
+            elif now >= (start_at := max(cluster.not_before, 0.0 if is_needed else cluster.due_at)):
+                wanted.append(cluster)
+            else:
+                times.append(start_at)
+                if cluster.failures > FAILURES_HIDDEN:
+                    cause = "Its KMS key is inaccessible. " if cluster.identifier in self.locked else ""
+                    cluster.answer(_cannot_connect("the cluster has failed", f"{cause}The service's log says more."))
+        if wanted and now >= self._next_start_at and (first := self._next_to_start(wanted)) is not None:
+            wanted.remove(first)
+            self._start(first)
+        if wanted and now < self._next_start_at:
+            times.append(self._next_start_at)
+        times.append(self._evict_paused(now) if wanted else math.inf)
+        times.append(self._retire(sum(each.identifier not in self._held for each in wanted), now))
+        if self._timer is None and min(times) < math.inf:
+            self._timer = self._loop.call_later(min(times) - now, self._schedule)
+        self._scheduled.set()
+        self._scheduled.clear()
+        if (demanded := frozenset(name for name, each in self._clusters.items() if each.has_demand)) != self.demanded:
+            self.demanded = demanded
+            self.on_demand()
+
+    def _next_to_start(self, wanted: list[_Cluster]) -> _Cluster | None:
+        """Choose a cluster for which there is room. Holds go first, then clients, then background work."""
+        processes = list(self._processes.values())
+        used_bytes = sum(each.private_bytes for each in processes)
+        if len(processes) >= NODE_MAX or used_bytes >= HELD_MEMORY_FACTOR * self._bytes_max:
+            return None
+        first = min(wanted, key=lambda each: (each.identifier not in self._held, not each.waiters))
+        return first if first.identifier in self._held or not self._shortage(1, processes) else None
+
+    def _retire(self, new_count: int, now: float) -> float:
+        """Send `Sleep` where idle time is over or `new_count` processes need room. Return when to do so again."""
+        for process in sorted(self._idle(), key=lambda each: (each.demand == "active", each.sleep_at)):
+            assert process.sleep_at is not None
+            if process.demand != "active" and (process.demand != "none" or process.is_held or process.is_paused):
+                continue
+            if process.demand == "active" and now < process.sleep_at and not self._shortage(new_count, self._staying()):
+                return process.sleep_at
+            if process.channel.offer(Sleep(process.sleep_at)):
+                process.phase = "retiring"
+        return math.inf
+
+    def _evict_paused(self, now: float) -> float:
+        """Stop paused nodes whose idle time is over, if only that frees the memory for one more process.
+
+        This ends their sessions. Return when to check again.
+        """
+        leaving = {each for each in self._idle() if not (each.is_paused or each.is_held)}
+        staying = [each for each in self._staying() if each not in leaving]
+        for process in sorted((each for each in staying if each.is_paused), key=lambda each: each.sleep_at or 0.0):
+            if not self._lacks_memory(1, staying):
+                break
+            if process.sleep_at is not None and now < process.sleep_at:
+                return process.sleep_at
+            logger.warning("ending the idle sessions of process %d, because awake_bytes_max is reached", process.pid)
+            process.stop(SILENT_SECONDS_MAX)
+            staying.remove(process)
+        return math.inf
+
+    def _idle(self) -> list[_Process]:
+        uncalled = [each.process for each in self._clusters.values() if each.process and not each.caller_count]
+        return [each for each in uncalled if each.phase == "serving" and each.sleep_at is not None]
+
+    def _staying(self) -> list[_Process]:
+        """Return the processes that are not about to make room."""
+        processes = self._processes.values()
+        return [each for each in processes if each.phase not in ("retiring", "stopping") and each.demand != "ending"]
+
+    def _shortage(self, new_count: int, processes: list[_Process]) -> bool:
+        """Check whether `new_count` processes in addition to `processes` exceed a limit."""
+        awake_count = sum(each.demand != "none" for each in processes) + new_count
+        return awake_count > self._settings.awake_max or self._lacks_memory(new_count, processes)
+
+    def _lacks_memory(self, new_count: int, processes: list[_Process]) -> bool:
+        used_bytes = sum(each.private_bytes for each in processes) + new_count * STARTING_BYTES
+        return used_bytes > self._bytes_max or len(processes) + new_count > NODE_MAX
+
+    # ── processes ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _start(self, cluster: _Cluster) -> None:
+        record = self._store.get(cluster.identifier)
+        assert record is not None
+        self._next_start_at = time.monotonic() + 1 / self._settings.wakes_per_second_max
+        number = self._last_number % NODE_MAX + 1
+        while number in self._processes:
+            number = number % NODE_MAX + 1
+        self._last_number = number
+        config, has_demand = (
+            self._store.node_config(record),
+            cluster.caller_count > 0 or cluster.due_at <= time.monotonic(),
+        )
+        stopped_at = self._stopped_at.get(cluster.identifier, self._others_stopped_at)
+        start = Start(
+            config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at, record.stream_orders
+        )
+        start = replace(start, applied_by=self.applied_by(record))
+        node = config.node
+        key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
+        try:
+            if (isolation := self._store.isolation) is not None:
+                config = isolation.node_config(config, is_system=record.identifier == SYSTEM)
+                confinement = isolation.confine(self._store.directory(record.identifier), record.owner)
+                start = replace(start, config=config, confinement=confinement)
+            process = _Process(
+                self._forks.fork(start), number, demand="active" if has_demand else "none", key_numbers=key_numbers
+            )
+        except OSError as error:
+            self._failed(cluster, f"could not start its process: {error}")
+        else:
+            cluster.process = self._processes[number] = process
+            process.confinement = start.confinement
+            cluster.due_at = math.inf  # the process keeps track of it
+            process.following = self._loop.create_task(self._follow(cluster, process))
+        self._changed()
+
+    async def _follow(self, cluster: _Cluster, process: _Process) -> None:
+        """Apply the messages of a process until it exits."""
+        async for message in process.messages():
+            if isinstance(message, StreamReport | GrantWanted):
+                self.on_stream_message(cluster.identifier, message)
+            if isinstance(message, Activity):
+                await self.activity.record(cluster.identifier, message)
+                continue
+            if isinstance(message, Locked):
+                self.locked.add(cluster.identifier)
+            if isinstance(message, Status) and process.phase != "stopping":
+                self.locked.discard(cluster.identifier)
+                process.sleep_at, process.demand = message.sleep_at, message.demand
+                process.is_paused, process.load = message.is_paused, message.load
+                process.private_bytes = max(message.private_bytes, STARTING_BYTES)
+                if process.confinement is not None:  # a forged figure must not keep all other clusters asleep
+                    process.private_bytes = min(process.private_bytes, self._settings.cluster_memory_limit_bytes)
+                process.ready_at = min(process.ready_at, time.monotonic())
+                process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
+                if process.phase == "starting" or message.is_refusal:
+                    process.phase = "serving"
+                if process.takes_clients:
+                    cluster.answer(None)
+            if process.is_healthy:
+                self.failing.discard(cluster.identifier)
+            self._changed()
+        del self._processes[process.number]
+        cluster.process = None
+        if process.ready_at < math.inf or self._stopped_at.get(cluster.identifier) != math.inf:  # it has had the lock
+            self._stopped_at[cluster.identifier] = time.monotonic()
+        if process.is_healthy:
+            cluster.failures = 0
+        if process.due_at is None:
+            self._failed(cluster, "its process ended unexpectedly")
+            if is_unfit(self._store.directory(cluster.identifier)):
+                self.unfit.add(cluster.identifier)
+                self.failing.add(cluster.identifier)
+            if process.demand != "none" or not process.is_held:
+                cluster.due_at = cluster.not_before
+        else:
+            logger.info("cluster %s: asleep", cluster.identifier, extra={"facts": {"cluster": cluster.identifier}})
+            cluster.due_at = process.due_at
+        # A cluster that is wanted again queues behind the others, which may have evicted it.
+        self._clusters[cluster.identifier] = self._clusters.pop(cluster.identifier)
+        self._changed()
+
+    def _failed(self, cluster: _Cluster, reason: str) -> None:
+        pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
+        cluster.failures += 1
+        if cluster.failures > FAILURES_HIDDEN:
+            self.failing.add(cluster.identifier)
+        cluster.not_before = time.monotonic() + pause
+        facts = {"cluster": cluster.identifier}
+        logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
+
+    async def _stop(self, cluster: _Cluster) -> None:
+        cluster.answer(self._refusal(cluster.identifier))
+        self._changed()
+        if (process := cluster.process) is not None:
+            process.stop(SILENT_SECONDS_MAX)
+            await asyncio.shield(process.following)
+
+
+def not_active(settings: ServiceSettings, record: Cluster | None) -> SqlError:
+    """Return the error for a client of a cluster that does not exist or takes no clients."""
+    if record is None:
+        hint = f"The host name must be the endpoint of a cluster: {settings.endpoint('ID')}."
+        return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
+    return SqlError(
+        "08004",
+        f"unable to accept connection, the cluster's status is {record.status}",
+        hint="Call UpdateCluster until each peer names all others." if record.status == "PENDING_SETUP" else None,
+    )
+
+
+def _cannot_connect(reason: str, hint: str) -> SqlError:
+    return SqlError("57P03", f"unable to accept connection, {reason}", hint=hint)

@@ -1,0 +1,1 @@
+"""One node: its configuration, composition root, data directory, keys, backups and monitoring."""

@@ -1,0 +1,529 @@
+"""Takes backups by repeatedly writing a node's new journal events to the target.
+
+    journal ──new events──▶ a segment ──▶ eight small segments are merged into a larger one ──▶ …
+    tables  ──checkpoint, once the segments after the last base snapshot outgrow it──▶ a base snapshot
+
+A member without tables lends a checkpoint of the system keys. The ranges are then copied from the storage nodes, one at
+a time and each at a position of its own (`deploy.server.backup.parts`).
+
+Progress is recorded only in the target, so the next backup process, on any member, continues where the target ends. A
+segment is deleted only when another one contains all its events, and a base snapshot counts only once its manifest,
+which is written last, exists. The backup is therefore always usable, and a crash leaves nothing to repair.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from deploy.server.admin.api import (
+    ControlError,
+    borrow_checkpoint,
+    commit_nothing,
+    fetch_position,
+    keep_awake,
+    read_control_file,
+)
+from deploy.server.backup.encryption import SUFFIX, EncryptingTarget
+from deploy.server.backup.journal_reader import BEHIND_SECONDS_MAX, JournalReader, RecordBoundary
+from deploy.server.backup.listing import (
+    BASES,
+    EVENTS,
+    MANIFEST,
+    MARK,
+    RANGES,
+    Base,
+    Segment,
+    base_folder,
+    chain_to,
+    exact_time,
+    read_listing,
+    segment_name,
+    short_hash,
+    superfluous,
+)
+from deploy.server.backup.parts import Part, list_of
+from deploy.server.backup.planning import RestorePoint, plan
+from deploy.server.backup.range_copies import copy_range, locate, scratch_directory
+from deploy.server.backup.segments import BYTES_MAX, next_segment, segment_bytes
+from deploy.server.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed, Unreachable
+from deploy.server.keys.directory import kms_key_of
+from journal.log.timelines import Timelines
+from storage.base_snapshot import CACHE_BYTES
+from storage.comparison import contents
+from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
+from storage.ranges.range_map import END_KEY, FIRST_KEY
+from storage.view import Frontier, StorageView
+
+logger = logging.getLogger(__name__)
+
+FORMAT = 1
+CHUNK_BYTES = 1 << 20
+MERGED_MIN = 8
+BEHIND_POLL_SECONDS = 0.1
+RELIST_SECONDS = 60.0
+"""Interval between listings of the target, which pick up objects written by other members."""
+BASE_BYTES_MIN = 64 << 20
+"""Below this many bytes of new events, replaying them is as fast as copying a new base snapshot."""
+
+
+class Mark(msgspec.Struct, forbid_unknown_fields=True):
+    """The marker object that identifies a target as a Boreal backup.
+
+    Attributes:
+        recipients: Public keys that every new object must be encrypted to. Empty means no encryption.
+        timelines: History of restores that led to the database.
+        sha256: Checksum of the other fields. Empty in older markers that have no recipients or timelines.
+    """
+
+    format: int
+    database: str
+    recipients: tuple[str, ...] = ()
+    timelines: Timelines = Timelines()
+    sha256: str = ""
+
+    def with_checksum(self) -> Mark:
+        """Return a copy of the marker with `sha256` computed from the other fields."""
+        content = msgspec.json.encode(msgspec.structs.replace(self, sha256=""))
+        return msgspec.structs.replace(self, sha256=hashlib.sha256(content).hexdigest())
+
+
+class BaseFile(msgspec.Struct):
+    """One file of a base snapshot, under its name in the storage view's directory."""
+
+    name: str
+    byte_count: int
+    sha256: str
+
+
+class Manifest(msgspec.Struct):
+    """The list of files in a base snapshot (a copy of the tables).
+
+    `sha256` is the checksum of the JSON-encoded list.
+    """
+
+    files: list[BaseFile]
+    sha256: str
+
+
+def manifest_of(files: list[BaseFile]) -> Manifest:
+    """Build the manifest, including its checksum, for these files."""
+    return Manifest(files, hashlib.sha256(msgspec.json.encode(files)).hexdigest())
+
+
+class BackupWriter:
+    """Writes the backup of one data directory.
+
+    Attributes:
+        kms_keys: For an encrypted directory, the KMS keys that protected the target when it was last listed.
+
+    Raises:
+        BackupError: The target contains other data, or the directory has no journal.
+    """
+
+    def __init__(self, target: EncryptingTarget, directory: Path) -> None:
+        self._target = target
+        self._directory = directory
+        self._reader = JournalReader(directory)
+        self._places: dict[int, RecordBoundary] = {}  # start of each segment written by this process
+        self._place: RecordBoundary | None = None  # just after the last event written by this process
+        self._is_known = True  # whether a running node confirmed that the target belongs to this database
+        self._agree_on_database()
+        self._timelines = _decode_mark(target).timelines
+        self._require_timeline()
+        self._refresh_listing()
+
+    def _agree_on_database(self) -> None:
+        """Check that the target belongs to this database, and write the marker if the target is empty.
+
+        A restored database diverges from its source, so it must not continue the source's backup (OtherHistory).
+        """
+        mark = read_mark(self._target)
+        try:
+            database = read_control_file(self._directory).database
+        except ControlError as error:
+            if mark is None:
+                raise
+            logger.warning("%s; backing up the events already in its journal", error)
+            self._is_known = False
+            return
+        if mark is None:
+            _put_mark(self._target, Mark(FORMAT, database, self._target.recipients, self._reader.timelines()))
+        elif mark.database != database:
+            raise OtherHistory(
+                f"{self._target} holds the backup of {mark.database!r}, but this database is {database!r}: it needs a "
+                "target of its own, even if it was restored from that backup"
+            )
+
+    def _require_timeline(self) -> None:
+        """Raise OtherHistory if the data directory is on a different timeline than the target.
+
+        This detects a restored directory even if no node is running there or it was restored during `--follow`. A
+        restore takes its timelines from the marker. If the target held events of another timeline, the restored
+        database would adopt that timeline's replication slots and webhooks.
+        """
+        own = self._reader.timelines()
+        if own != self._timelines:
+            raise OtherHistory(
+                f"{self._target} holds the backup of another timeline ({self._timelines.number}) than "
+                f"{self._directory} ({own.number}): a restored database needs a target of its own"
+            )
+
+    def _agree_on_recipients(self, items: Sequence[Item]) -> None:
+        """Adopt the encryption keys recorded in the target, or record ours if it has none.
+
+        An encrypted data directory gets no plain backup: without other keys, its KMS key wraps a new one.
+
+        Raises:
+            OtherRecipients: The given keys differ from the recorded ones, or the target is encrypted and no keys are
+                known.
+        """
+        target, mark = self._target, _decode_mark(self._target)
+        if mark.recipients and target.recipients not in ((), mark.recipients):
+            raise OtherRecipients(
+                f"{target} is encrypted to {', '.join(mark.recipients)}: give exactly these keys with --encrypt-to, "
+                "or use a new target for other keys"
+            )
+        if mark.recipients:
+            target.recipients = mark.recipients
+        elif target.recipients:
+            _put_mark(target, msgspec.structs.replace(mark, recipients=target.recipients))
+        elif any(item.name.endswith(SUFFIX) for item in items):
+            raise OtherRecipients(
+                f"{target} is encrypted, but does not record its keys yet: give them once with --encrypt-to"
+            )
+        elif uri := kms_key_of(self._directory):
+            recipients = (target.add_kms_key(uri),)
+            _put_mark(target, msgspec.structs.replace(mark, recipients=recipients))
+            target.recipients = recipients
+
+    @property
+    def newest(self) -> Segment | None:
+        """Return the backup's segment (an object of consecutive events) with the newest event, or None if it has
+        none.
+        """
+        return max(self._listing.segments, key=lambda segment: segment.last, default=None)
+
+    def advance(self) -> int:
+        """Write the journal's new events to the target and return how many were written.
+
+        Raises:
+            BackupError: The target cannot be written or belongs to a different history.
+            CorruptData: The journal is damaged.
+        """
+        if time.monotonic() - self._listed_at > RELIST_SECONDS:
+            self._refresh_listing()
+        count = 0
+        place = self._begin()
+        while place is not None and (found := next_segment(self._reader, place)) is not None:
+            segment, end = found
+            self._put(segment, place, end)
+            self._places[segment.first] = place
+            self._place = place = end
+            count += segment.last - segment.first + 1
+            self._merge()
+            if segment.byte_count < BYTES_MAX:
+                break
+        return count
+
+    def advance_to_now(self) -> int:
+        """Back up everything that is committed now and return the number of events written.
+
+        Unlike `advance`, this waits for large transactions, which a node writes to its event log after acknowledging
+        them. Raise BackupError if that takes longer than `BEHIND_SECONDS_MAX`, and ControlError if the tables have no
+        event yet and no node can commit one.
+        """
+        try:
+            position = fetch_position(self._directory)
+        except ControlError:
+            position = 0  # no node is running, so nothing is being committed
+        count = self.advance_to(position)
+        if self.newest is None and (first := self._reader.first_position()) > 1:
+            # A new branch has tables but no event, and a backup cannot be restored without one.
+            commit_nothing(self._directory)
+            return self.advance_to(first)
+        return count
+
+    def advance_to(self, position: int) -> int:
+        """Back up the journal at least up to a position that is committed, like `advance_to_now`."""
+        count = self.advance()
+        deadline = time.monotonic() + BEHIND_SECONDS_MAX
+        while position > (self.newest.last if self.newest is not None else self._reader.first_position() - 1):
+            if time.monotonic() > deadline:
+                raise BackupError(
+                    f"the journal's files have not reached position {position} in {BEHIND_SECONDS_MAX:g} s"
+                )
+            time.sleep(BEHIND_POLL_SECONDS)
+            count += self.advance()
+        return count
+
+    # ---- where to resume ---------------------------------------------------------------------------------------------
+
+    def _refresh_listing(self) -> None:
+        items = [item for folder in (EVENTS, BASES, RANGES) for item in self._target.items(folder)]
+        self._agree_on_recipients(items)
+        self.kms_keys = self._target.kms_keys() if kms_key_of(self._directory) else ()
+        self._listing = read_listing(items)
+        self._listed_at = time.monotonic()
+        self._tidy()
+
+    def _begin(self) -> RecordBoundary | None:
+        """Return the point in the journal at which the backup resumes.
+
+        Return None if the target is ahead of this node's journal because another member wrote to it first.
+        """
+        newest, first = self.newest, self._reader.first_position()
+        if newest is None:
+            return self._reader.boundary_before(first)
+        if newest.last + 1 < first:
+            logger.warning(
+                (
+                    "events %d to %d were removed from the journal before they were backed up: no point between %s and "
+                    "the next base snapshot can be restored"
+                ),
+                newest.last + 1,
+                first - 1,
+                exact_time(newest.commit_ts),
+            )
+            return self._reader.boundary_before(first)
+        if self._place is not None and self._place.position == newest.last:
+            return self._place
+        place = self._reader.boundary_before(newest.last + 1)
+        if place.position == newest.last and short_hash(place.hash) != newest.after:
+            raise OtherHistory(
+                f"{self._target} and the journal have different events at position {newest.last}: the target holds "
+                "the backup of another database"
+            )
+        if place.position < newest.last and not any(found.is_whole for found in self._reader.read(place)):
+            if not self._is_known:
+                raise BackupError(
+                    f"{self._directory} ends at position {place.position}, and the backup at {newest.last}: start the "
+                    "node, so that it can confirm that this is the same database"
+                )
+            return None
+        return place
+
+    def _put(self, segment: Segment, begin: RecordBoundary, end: RecordBoundary) -> None:
+        self._require_timeline()
+        if not self._target.recipients:
+            self._agree_on_recipients(())  # another member may have enabled encryption
+        segment = segment._replace(name=segment_name(segment, self._target.suffix))
+        self._target.put(segment.name, segment_bytes(self._reader, begin, end))
+        self._listing.segments[:] = [each for each in self._listing.segments if each.name != segment.name] + [segment]
+
+    # ---- merging segments --------------------------------------------------------------------------------------------
+
+    def _merge(self) -> None:
+        """Replace runs of small segments with one larger segment, reread from the journal if it still has them."""
+        while run := mergeable(self._listing.segments):
+            first, last = run[0].first, run[-1].last
+            try:
+                place = self._places.get(first) or self._reader.boundary_before(first)
+                if place.position != first - 1 or short_hash(place.hash) != run[0].before:
+                    return  # another member started this segment at a different record boundary
+                found = next_segment(self._reader, place, through=last)
+            except Removed:
+                return
+            if found is None or found[0].last != last:
+                return
+            self._put(found[0], place, found[1])
+            self._tidy()
+
+    def supersede_older_segments(self) -> list[Segment]:
+        """Return the segments that begin before the journal does, after writing their other events to new segments."""
+        self._refresh_listing()
+        place = self._reader.boundary_before(self._reader.first_position())
+        older = [segment for segment in self._listing.segments if segment.first <= place.position]
+        last = max([segment.last for segment in older], default=0)
+        while place.position < last:
+            found = next_segment(self._reader, place)
+            if found is None:
+                raise BackupError(f"the journal of {self._directory} has not reached position {last}")
+            self._put(found[0], place, found[1])
+            place = found[1]
+        return older
+
+    def _tidy(self) -> None:
+        """Delete segments that are contained in others, including those left by an interrupted backup."""
+        segments = self._listing.segments
+        gone = set(superfluous(segments))
+        self._target.remove([segment.name for segment in gone])
+        segments[:] = [segment for segment in segments if segment not in gone]
+        known = {segment.first for segment in segments}
+        self._places = {first: place for first, place in self._places.items() if first in known}
+
+    # ---- base snapshots ----------------------------------------------------------------------------------------------
+
+    @property
+    def is_restorable(self) -> bool:
+        """Check whether the backup's newest event can be restored, or it has no events."""
+        try:
+            if self.newest is not None:
+                plan(self._listing, RestorePoint(), is_recent=True, is_witness=False)
+        except Unreachable:
+            return False
+        return True
+
+    @property
+    def base_is_due(self) -> bool:
+        """Check whether the backup needs a new base snapshot (a copy of the tables).
+
+        It does if the newest event cannot be reached by replay from the latest snapshot or from position 1, or if the
+        events since that snapshot take more bytes than both the snapshot and `BASE_BYTES_MIN`.
+        """
+        newest = self.newest
+        if newest is None:
+            return False
+        base = max(self._listing.bases, default=None)
+        chain = chain_to(self._listing.segments, newest.last)
+        if chain[0].first > 1 and (base is None or base.oldest < chain[0].first - 1):
+            return True
+        position, base_bytes = (base.position, base.byte_count) if base is not None else (0, 0)
+        behind = sum([segment.byte_count for segment in chain if segment.last > position])
+        return behind > max(BASE_BYTES_MIN, base_bytes)
+
+    def take_base(self, between: Callable[[], object] = lambda: None) -> Base:
+        """Copy a checkpoint of the tables to the target as a new base snapshot.
+
+        Args:
+            between: Called after each range. Unless another thread does so, it should back up the new events, which a
+                restore needs and the journal may soon remove.
+
+        Raises:
+            ControlError: No node is running in the directory, or the node is a witness.
+            CorruptData: The tables are damaged.
+            BackupError: The target cannot be written, or a range cannot be copied.
+        """
+        with keep_awake(self._directory), borrow_checkpoint(self._directory) as path:
+            if not read_control_file(self._directory).is_partial:
+                return self.put_base(path)
+            locate(self._directory, FIRST_KEY)  # without ranges, write nothing
+            folder = f"{RANGES}/{time.time_ns():019d}"
+            system = Part(*SYSTEM_KEYS, self._put_files(path, _read_through(path, SYSTEM_KEYS), folder))
+        return self._put_ranges(folder, [system], between)
+
+    def put_base(self, path: Path) -> Base:
+        """Copy the closed storage view at `path` to the target as a base snapshot. Raise CorruptData or BackupError."""
+        base = self._put_files(path, _read_through(path, ALL_KEYS))
+        self._listing.bases.append(base)
+        return base
+
+    def _put_ranges(self, folder: str, parts: list[Part], between: Callable[[], object]) -> Base:
+        """Add all ranges to `parts`, which has the system keys, and complete the base snapshot."""
+        oldest = parts[0].base.position
+        with scratch_directory(self._directory) as scratch:
+            path = scratch / "range"
+            while (low := parts[-1].high) < END_KEY:
+                with closing(copy_range(self._directory, low, path, oldest)) as view:
+                    high, frontier = view.bounds.high, view.frontier
+                parts.append(Part(low, high, self._put_files(path, frontier, folder)))
+                between()
+        stored = {item.name for item in self._target.items(RANGES)}
+        if not all(part.base.manifest in stored for part in parts):
+            raise BackupError(f"parts of {self._target}/{folder} were deleted while it was written")
+        position, commit_ts = max([part.base for part in parts])[:2]
+        manifest = f"{folder}/{oldest:016d}-{position:016d}-{commit_ts:016d}{self._target.suffix}"
+        put_json(self._target, manifest, list_of(parts))
+        byte_count = sum([part.base.byte_count for part in parts])
+        base = Base(position, commit_ts, folder, manifest, byte_count, position - oldest)
+        self._listing.bases.append(base)
+        return base
+
+    def _put_files(self, path: Path, frontier: Frontier, part_of: str = "") -> Base:
+        """Write the files of a closed storage view and their manifest: a whole base snapshot, or a part of one."""
+        position, commit_ts, _ = frontier
+        folder = f"{part_of}-{time.time_ns():019d}" if part_of else base_folder(position, commit_ts, time.time_ns())
+        self._require_timeline()
+        self._agree_on_recipients(())
+        files, suffix = [], self._target.suffix
+        for file in sorted(path.iterdir()):
+            with file.open("rb") as opened:
+                self._target.put(f"{folder}/{file.name}{suffix}", iter(partial(opened.read, CHUNK_BYTES), b""))
+                opened.seek(0)
+                digest = hashlib.file_digest(opened, "sha256").hexdigest()
+            files.append(BaseFile(file.name, file.stat().st_size, digest))
+        manifest = f"{folder}/{MANIFEST}{suffix}"
+        put_json(self._target, manifest, manifest_of(files))
+        return Base(position, commit_ts, folder, manifest, sum([file.byte_count for file in files]))
+
+
+def _read_through(path: Path, bounds: Bounds) -> Frontier:
+    """Read a closed storage view of these keys once, so that corruption is not backed up. Return its frontier."""
+    with closing(StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)) as view:
+        for _ in contents(view):
+            pass
+        return view.frontier
+
+
+def mergeable(segments: Sequence[Segment]) -> list[Segment]:
+    """Return the newest backup segments if they should be merged into one, otherwise [].
+
+    They should if there are at least `MERGED_MIN` contiguous ones that total at most `BYTES_MAX`, and the oldest is no
+    larger than the others together. They are returned oldest first. With this policy each event is rewritten only a few
+    times, and the number of segments grows logarithmically with their total size.
+    """
+    run: list[Segment] = []
+    byte_count = 0
+    for segment in sorted(segments, key=lambda segment: (segment.last, -segment.first), reverse=True):
+        if run and segment.last >= run[0].first:
+            continue  # overlaps a segment written by another member
+        if run and segment.last != run[0].first - 1:
+            return []
+        if byte_count + segment.byte_count > BYTES_MAX:
+            return []
+        run.insert(0, segment)
+        if len(run) >= MERGED_MIN and segment.byte_count <= byte_count:
+            return run
+        byte_count += segment.byte_count
+    return []
+
+
+def put_json(target: EncryptingTarget, name: str, content: object) -> None:
+    """Write an object as indented JSON. Raise BackupError on failure."""
+    target.put(name, [msgspec.json.format(msgspec.json.encode(content))])
+
+
+def read_mark(target: EncryptingTarget) -> Mark | None:
+    """Return the target's backup marker, or None if the target is empty.
+
+    Raises:
+        BackupError: The target contains something other than a backup, or the marker is damaged.
+    """
+    items = target.items("")
+    if not items:
+        return None
+    if MARK not in [item.name for item in items]:
+        raise BackupError(f"{target} holds {items[0].name} but is not a Boreal backup ({MARK} is missing)")
+    return _decode_mark(target)
+
+
+def require_mark(target: EncryptingTarget) -> Mark:
+    """Return the mark of a target that must hold a backup, or raise BackupError."""
+    if (mark := read_mark(target)) is not None:
+        return mark
+    raise BackupError(f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`")
+
+
+def _put_mark(target: EncryptingTarget, mark: Mark) -> None:
+    put_json(target, MARK, mark.with_checksum())
+
+
+def _decode_mark(target: EncryptingTarget) -> Mark:
+    try:
+        mark = msgspec.json.decode(target.read(MARK), type=Mark)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise BackupError(
+            f"{target}/{MARK} is damaged: {error}; use another copy of the backup, or start a new target"
+        ) from error
+    if mark.sha256 and mark != mark.with_checksum():
+        raise BackupError(f"{target}/{MARK} is damaged: checksum mismatch")
+    if mark.format != FORMAT:
+        raise BackupError(f"{target}/{MARK}: unsupported format {mark.format}, expected {FORMAT}")
+    return mark

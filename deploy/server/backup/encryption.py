@@ -1,0 +1,261 @@
+"""Backup encryption with the operator's own keys, using age (https://age-encryption.org).
+
+    backup   has only the public key (age1…), so it can write objects but not read them
+    restore  needs the secret key (AGE-SECRET-KEY-1…), which need not be on any node until then
+
+For a node that has a KMS key, the secret key is in the target, wrapped by that key: `keys/PUBLIC_KEY.json`.
+
+Each object can also be read with `age --decrypt`. Object names are not encrypted and reveal event positions and
+timestamps. Objects are encrypted and decrypted as streams, so temporary files only ever hold ciphertext.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from deploy.server.backup.target import BackupError, Item, Target
+from deploy.server.keys import kms
+from journal.system import anonymous_file
+
+SUFFIX = ".age"
+KEYS = "keys"
+
+
+def _age() -> Any:
+    try:
+        import pyrage
+    except ImportError as error:
+        raise BackupError("encryption requires a package that is not installed: pip install pyrage") from error
+    return pyrage
+
+
+def make_key(file: Path) -> str:
+    """Write a new secret key to `file` with mode 0600 and return the public key.
+
+    Raises:
+        OSError: The file already exists or cannot be written.
+    """
+    identity = _age().x25519.Identity.generate()
+    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    with os.fdopen(descriptor, "w") as written:
+        written.write(f"# public key: {identity.to_public()}\n{identity}\n")
+    return str(identity.to_public())
+
+
+def is_public_key(key: str) -> bool:
+    """Check whether `key` looks like an age or SSH public key. This does not require pyrage."""
+    return re.fullmatch(r"age1[a-z0-9]{58}|ssh-[a-z0-9]+ [A-Za-z0-9+/=]+( .*)?", key) is not None
+
+
+def read_recipients(keys: Sequence[str]) -> list[Any]:
+    """Parse age or SSH public keys into pyrage recipients. Raise BackupError if one is invalid."""
+    age = _age() if keys else None
+    found = []
+    for key in keys:
+        assert age is not None
+        kind = age.ssh if key.startswith("ssh-") else age.x25519
+        try:
+            found.append(kind.Recipient.from_str(key))
+        except age.RecipientError as error:
+            raise BackupError(
+                f"{key!r} is not an age or SSH public key; `boreal backup key FILE` creates one"
+            ) from error
+    return found
+
+
+def read_identities(file: Path | None) -> list[Any]:
+    """Read the secret keys from an `age-keygen` file or an SSH private key file.
+
+    Return an empty list if `file` is None. Raise BackupError if the file is unreadable or invalid.
+    """
+    if file is None:
+        return []
+    age = _age()
+    try:
+        content = file.read_text()
+        if "PRIVATE KEY" in content:
+            return [age.ssh.Identity.from_buffer(content.encode())]
+        lines = [line.strip() for line in content.splitlines()]
+        return [age.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
+    except (OSError, ValueError, age.IdentityError) as error:
+        reason = f": {error}" if isinstance(error, OSError) else "; name the file that `boreal backup key` wrote"
+        raise BackupError(f"{file} does not contain an age or SSH secret key{reason}") from error
+
+
+class _ChunkReader:
+    """File-like reader over chunks. It saves the iterator's exception, which pyrage would replace with its own."""
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = filter(None, chunks)
+        self._current = io.BytesIO()
+        self.error: Exception | None = None
+
+    def read(self, size: int) -> bytes:
+        if data := self._current.read(size):
+            return data
+        try:
+            self._current = io.BytesIO(next(self._chunks, b""))
+        except Exception as error:
+            self.error = error
+        return self._current.read(size)
+
+
+class _Writer:
+    """File-like writer that saves its error, because pyrage buffers output and may drop the last write's error."""
+
+    def __init__(self, stream: BinaryIO) -> None:
+        self._stream = stream
+        self.error: OSError | None = None
+
+    def write(self, data: bytes) -> int:
+        try:
+            return self._stream.write(data)
+        except OSError as error:
+            self.error = error
+            raise
+
+    def flush(self) -> None:
+        """Do nothing: the owner of the stream closes it."""
+
+
+class EncryptingTarget:
+    """A backup target that encrypts objects on upload and decrypts them on download.
+
+    Args:
+        identities: Secret keys for decryption.
+
+    Attributes:
+        recipients: Public keys that new objects are encrypted to. Empty means no encryption.
+
+    Raises:
+        BackupError: A recipient is not a valid public key.
+    """
+
+    def __init__(self, target: Target, recipients: Sequence[str] = (), identities: Sequence[Any] = ()) -> None:
+        read_recipients(recipients)
+        self._target = target
+        self.recipients = tuple(sorted({" ".join(key.split()[:2]) for key in recipients}))  # drops SSH key comments
+        self._identities = identities
+
+    def __str__(self) -> str:
+        return str(self._target)
+
+    @property
+    def suffix(self) -> str:
+        """Return the name suffix for new objects: `SUFFIX` if they are encrypted, otherwise ""."""
+        return SUFFIX if self.recipients else ""
+
+    def add_kms_key(self, uri: str) -> str:
+        """Store a new secret key that the KMS key `uri` wraps, and return its public key.
+
+        Each has an object of its own, so members that start a backup together cannot overwrite each other's.
+        """
+        identity = _age().x25519.Identity.generate()
+        self.put(f"{KEYS}/{identity.to_public()}.json", [kms.wrap(uri, str(identity).encode())])
+        return str(identity.to_public())
+
+    def kms_keys(self) -> tuple[str, ...]:
+        """Return the URIs of the KMS keys that wrap the stored keys, without asking the KMS."""
+        return tuple(sorted({kms.decode(self.read(item.name)).uri for item in self.items(KEYS)}))
+
+    def with_kms_keys(self) -> EncryptingTarget:
+        """Return a target that can also decrypt with the stored keys. Raise EncryptionError if the KMS refuses."""
+        secrets = [kms.unwrap(self.read(item.name)).decode() for item in self.items(KEYS)]
+        if secrets:
+            from deploy.server.keys.directory import forbid_core_dumps
+
+            forbid_core_dumps()
+        identities = [_age().x25519.Identity.from_str(secret) for secret in secrets]
+        return EncryptingTarget(self._target, self.recipients, [*self._identities, *identities])
+
+    def rewrap_keys(self, uri: str = "") -> str:
+        """Wrap the stored keys with the newest version of their KMS key, or with `uri`, and return that key's URI."""
+        if not (items := self.items(KEYS)):
+            raise BackupError(f"{self} is not a backup that a KMS key protects")
+        for item in items:
+            wrapped = self.read(item.name)
+            uri = uri or kms.decode(wrapped).uri
+            self.put(item.name, [kms.wrap(uri, kms.unwrap(wrapped))])
+        return uri
+
+    def put(self, name: str, chunks: Iterable[bytes]) -> None:
+        """Write an object, encrypting it if its name ends with `SUFFIX`.
+
+        Raises:
+            BackupError, OSError: The object cannot be encrypted or written. Exceptions from `chunks` also propagate.
+        """
+        with anonymous_file() as file:
+            with file.open("wb") as written:
+                if name.endswith(SUFFIX):
+                    self._encrypt(name, chunks, written)
+                else:
+                    written.writelines(chunks)
+            self._target.put(name, file)
+
+    def _encrypt(self, name: str, chunks: Iterable[bytes], written: BinaryIO) -> None:
+        reader, writer = _ChunkReader(chunks), _Writer(written)
+        try:
+            _age().encrypt_io(reader, writer, read_recipients(self.recipients))
+        except (_age().EncryptError, OSError) as error:
+            raise BackupError(f"cannot encrypt {self}/{name}: {error}") from error
+        if (failure := reader.error or writer.error) is not None:
+            raise failure
+
+    def download(self, name: str, file: Path) -> None:
+        """Download an object into `file` without decrypting it.
+
+        Raises:
+            Missing: The object does not exist.
+            BackupError: The object cannot be read, or it is encrypted and no secret key was given.
+        """
+        if name.endswith(SUFFIX) and not self._identities:
+            raise BackupError(f"{self}/{name} is encrypted: its secret key is needed (--key FILE)")
+        self._target.get(name, file)
+
+    @contextmanager
+    def content(self, name: str, file: Path) -> Iterator[BinaryIO]:
+        """Open a downloaded object as a decrypted stream. Raise BackupError on exit if decryption failed."""
+        if not name.endswith(SUFFIX):
+            with file.open("rb") as stream:
+                yield stream
+            return
+        read_end, write_end = os.pipe()
+        with ThreadPoolExecutor(1) as thread:
+            decrypted = thread.submit(self._decrypt, name, file, write_end)
+            try:
+                with os.fdopen(read_end, "rb") as stream:
+                    yield stream
+            finally:
+                decrypted.result()  # a decryption failure is the root cause of any error in the reader
+
+    def _decrypt(self, name: str, file: Path, descriptor: int) -> None:
+        """Decrypt `file` into a pipe, which the reader may close early."""
+        with suppress(BrokenPipeError), os.fdopen(descriptor, "wb") as pipe, file.open("rb") as sealed:
+            writer = _Writer(pipe)
+            try:
+                _age().decrypt_io(sealed, writer, self._identities)
+            except (_age().DecryptError, OSError) as error:
+                if not isinstance(writer.error, BrokenPipeError):
+                    raise BackupError(f"cannot decrypt {self}/{name}: {error}") from error
+
+    def read(self, name: str) -> bytes:
+        """Return the decrypted contents of a small object. Raise Missing or BackupError if it cannot be read."""
+        with anonymous_file() as file:
+            self.download(name, file)
+            with self.content(name, file) as stream:
+                return stream.read()
+
+    def items(self, folder: str) -> list[Item]:
+        """List the objects under `folder` recursively, sorted by name. Raise BackupError on failure."""
+        return self._target.items(folder)
+
+    def remove(self, names: Sequence[str]) -> None:
+        """Delete objects in the given order, ignoring missing ones. Raise BackupError on failure."""
+        self._target.remove(names)

@@ -1,0 +1,210 @@
+"""Maintenance of an existing backup: listing restorable ranges, verifying, and pruning old objects."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import closing
+from itertools import pairwise
+from pathlib import Path
+from typing import NamedTuple
+
+from deploy.server.admin.api import fetch_position
+from deploy.server.backup.create import BackupWriter, require_mark
+from deploy.server.backup.encryption import SUFFIX, EncryptingTarget
+from deploy.server.backup.listing import (
+    EVENTS,
+    RANGES,
+    Base,
+    Listing,
+    Segment,
+    begun_ns,
+    chain_to,
+    group_of,
+    read_listing,
+)
+from deploy.server.backup.parts import read_parts
+from deploy.server.backup.prefetch import prefetch_objects, read_base
+from deploy.server.backup.segments import verified_bodies
+from deploy.server.backup.target import BackupError, Missing
+from journal.errors import CorruptData
+
+REMAINS_SECONDS = 24 * 3600.0
+"""A base snapshot that has no manifest this long after it, or its newest part, was begun is considered abandoned."""
+
+
+class Span(NamedTuple):
+    """A range in which every point can be restored, as positions and as commit timestamps (µs)."""
+
+    first: int
+    last: int
+    since_us: int
+    through_us: int
+
+
+def read_backup(target: EncryptingTarget) -> Listing:
+    """List the contents of a backup. Raise BackupError if the target holds no backup."""
+    require_mark(target)
+    return read_listing(target.items(""))
+
+
+def encryption_state(listing: Listing) -> tuple[int, int]:
+    """Count the segments, base snapshots and files of incomplete snapshots as (encrypted, unencrypted)."""
+    names = [each.name for each in listing.segments] + [each.name for each in listing.remains]
+    names += [base.manifest for base in listing.bases]
+    encrypted_count = sum(name.endswith(SUFFIX) for name in names)
+    return encrypted_count, len(names) - encrypted_count
+
+
+def spans(listing: Listing) -> list[Span]:
+    """Return the restorable ranges, oldest first. There are several if the backup has gaps."""
+    found: list[Span] = []
+    segments, bases = listing.segments, listing.bases
+    last = max([segment.last for segment in segments], default=0)
+    while chain := chain_to(segments, last):
+        first, end = chain[0].first, chain[-1]
+        base = min([base for base in bases if first - 1 <= base.oldest and base.position <= end.last], default=None)
+        if first == 1:
+            found.insert(0, Span(1, end.last, 0, end.commit_ts))
+        elif base is not None:
+            found.insert(0, Span(base.position, end.last, base.commit_ts, end.commit_ts))
+        last = max([segment.last for segment in segments if segment.last < first], default=0)
+    return found
+
+
+def verify(target: EncryptingTarget, progress: Callable[[str, int, int], None]) -> Listing:
+    """Verify the whole backup and return its listing.
+
+    Every event is checked by its record's CRC and the hash chain, and every base snapshot file by its SHA-256.
+
+    Args:
+        progress: Called with ("events" or "tables", amount done, total amount).
+
+    Raises:
+        CorruptData, BackupError: An object is damaged or unreadable, or events are missing. The message names the first
+            such object or gap.
+    """
+    proven: set[str] = set()
+    while True:
+        # A concurrent backup may delete a segment after merging it into another one.
+        listing = read_backup(target)
+        segments = [segment for segment in listing.segments if segment.name not in proven]
+        try:
+            _verify_segments(target, segments, proven, progress)
+            break
+        except Missing:
+            listed = {item.name for item in target.items(EVENTS)}
+            if all(segment.name in listed for segment in segments):
+                raise
+    for base in listing.bases:
+        for each in [part.base for part in read_parts(target, base)] if base.is_by_range else [base]:
+            read_base(target, each, None, progress)
+    for earlier, later in pairwise(spans(listing)):
+        raise CorruptData(f"{target} lacks events between positions {earlier.last} and {later.first}")
+    return listing
+
+
+def _verify_segments(
+    target: EncryptingTarget,
+    segments: list[Segment],
+    proven: set[str],
+    progress: Callable[[str, int, int], None],
+) -> None:
+    done, total = 0, sum([segment.byte_count for segment in segments])
+    with closing(prefetch_objects(target, [segment.name for segment in segments])) as files:
+        for segment, file in zip(segments, files, strict=True):
+            with target.content(segment.name, file) as stream:
+                for _ in verified_bodies(segment, stream, f"{target}/{segment.name}"):
+                    pass
+            proven.add(segment.name)
+            done += segment.byte_count
+            progress("events", done, total)
+
+
+def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Segment]]:
+    """Delete the objects that are needed only to restore to times before `keep_us`.
+
+    Later restore points need the newest base snapshot at or before `keep_us` and everything after it. Without such a
+    snapshot, only abandoned snapshot files are deleted. Base snapshots are deleted first and then segments, each oldest
+    first, so that the remainder is restorable wherever the deletion is interrupted.
+
+    Args:
+        keep_us: Commit timestamp in microseconds since the Unix epoch.
+
+    Returns:
+        (deleted base snapshots, deleted segments).
+
+    Raises:
+        BackupError: The target cannot be written.
+    """
+    listing = read_backup(target)
+    before = [base for base in listing.bases if base.commit_ts <= keep_us]
+    _remove_remains(target, listing)
+    while before and not _is_complete(before[-1], listing.segments):
+        before.pop()
+    if not before:
+        return [], []
+    bases = before[:-1]
+    for base in bases:
+        _remove_base(target, base)
+    # Keep the base snapshot's last event, so that the hash chain value before the next event is known.
+    oldest = min([base.oldest for base in listing.bases[len(bases) :]])
+    segments = [segment for segment in listing.segments if segment.last < oldest]
+    target.remove([segment.name for segment in segments])
+    return bases, segments
+
+
+def predates_erasure(target: EncryptingTarget, position: int, finished_us: int) -> bool:
+    """Check whether a backup may hold erased values.
+
+    Args:
+        position: Where the journal begins after the erasure.
+        finished_us: When the last node finished. Earlier base snapshots may have the values in any of their files.
+    """
+    listing = read_backup(target)
+    names = [base.manifest for base in listing.bases] + [item.name for item in listing.remains]
+    is_older = any(segment.first < position for segment in listing.segments)
+    return is_older or any(begun_ns(name) < finished_us * 1000 for name in names)
+
+
+def expire_erased(target: EncryptingTarget, directory: Path) -> Base:
+    """Take a base snapshot from a member that has finished an erasure, and delete what may hold erased values.
+
+    The backup is restorable wherever this is interrupted. Afterward, the new base snapshot is its earliest point.
+
+    Raises:
+        BackupError, ControlError, CorruptData: As for `BackupWriter.take_base`.
+    """
+    began_ns, writer = time.time_ns(), BackupWriter(target, directory)
+    writer.advance_to_now()
+    new = writer.take_base(writer.advance)
+    writer.advance_to(max(new.position, fetch_position(directory)))
+    segments, listing = writer.supersede_older_segments(), read_backup(target)
+    kept = [segment for segment in listing.segments if segment not in segments]
+    if not _is_complete(new, kept) or not chain_to(kept, new.position):
+        raise BackupError(f"{target} lacks the events of its new base snapshot, so nothing was deleted; try again")
+    for base in listing.bases:
+        if begun_ns(base.manifest) < began_ns:
+            _remove_base(target, base)
+    target.remove([item.name for item in listing.remains if begun_ns(item.name) < began_ns])
+    target.remove([segment.name for segment in segments])
+    return new
+
+
+def _remove_base(target: EncryptingTarget, base: Base) -> None:
+    items = target.items(RANGES if base.is_by_range else base.folder)
+    files = [item.name for item in items if group_of(item.name) == base.folder and item.name != base.manifest]
+    target.remove([base.manifest, *files])
+
+
+def _is_complete(base: Base, segments: list[Segment]) -> bool:
+    """Check whether the backup has the events that bring all parts of a base snapshot to the same position."""
+    chain = chain_to(segments, base.position)
+    return not base.spread or (bool(chain) and chain[0].first <= base.oldest + 1)
+
+
+def _remove_remains(target: EncryptingTarget, listing: Listing) -> None:
+    """Delete the files of abandoned base snapshots."""
+    old_ns = time.time_ns() - round(REMAINS_SECONDS * 1e9)
+    growing = {group_of(item.name) for item in listing.remains if begun_ns(item.name) >= old_ns}
+    target.remove([item.name for item in listing.remains if group_of(item.name) not in growing])

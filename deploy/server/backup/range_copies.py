@@ -1,0 +1,108 @@
+"""Copies ranges from the storage nodes, for a process that runs on a member's host.
+
+The member says where the replicas are, and which files hold its certificate. The process then opens channels of its own
+under the member's name, so the copies do not pass through the member's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_locations
+from deploy.server.backup.target import BackupError
+from deploy.server.certificates import peer_contexts
+from deploy.server.data_directory import SCRATCH_PREFIX, lock, remove_abandoned_scratch
+from journal.configuration import Peer
+from journal.errors import BorealError
+from journal.remote.channel import Endpoint
+from journal.runtime.host import real_environment
+from storage.base_snapshot import CACHE_BYTES
+from storage.comparison import contents
+from storage.encoding.bounds import Bounds
+from storage.ranges.range_map import range_name
+from storage.ranges.transfer import fetch_range
+from storage.view import StorageView
+
+logger = logging.getLogger(__name__)
+
+COPY_SECONDS_MAX = 120.0
+"""How long to go on trying the replicas of a range after the first round has failed."""
+RETRY_SECONDS = 0.5
+
+
+@contextmanager
+def scratch_directory(directory: Path) -> Iterator[Path]:
+    """Yield a temporary directory for copies within a member's data directory, and delete any that a kill has left."""
+    remove_abandoned_scratch(directory)
+    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=directory) as made, lock(Path(made)):
+        yield Path(made)
+
+
+def locate(directory: Path, key: bytes) -> tuple[RangeLocations, RangeLocation]:
+    """Ask the member in `directory` for the range of a key. Raise ControlError, or BackupError if there is none."""
+    locations = fetch_range_locations(directory)
+    for each in locations.ranges:
+        if each.low <= key < each.high:
+            return locations, each
+    raise BackupError("the cluster has no storage nodes, so it has no ranges to copy")
+
+
+def copy_replica(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Path, position_min: int) -> StorageView:
+    """Replace the directory `path` with one node's copy of at least these keys, read it through, and return it open.
+
+    Raises:
+        CorruptData: The copy is damaged.
+        BorealError, OSError: The node is unreachable, does not have the keys, or is before `position_min`.
+    """
+    shutil.rmtree(path, ignore_errors=True)
+    asyncio.run(_fetch(locations, peer, bounds, path))
+    view = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)
+    try:
+        if view.frontier.position < position_min:
+            raise BackupError(f"it is at position {view.frontier.position}, before position {position_min}")
+        for _ in contents(view):
+            pass
+    except BaseException:
+        view.close()
+        raise
+    return view
+
+
+async def _fetch(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Path) -> None:
+    tls = peer_contexts(*locations.tls_files) if locations.tls_files is not None else (None, None)
+    endpoint = Endpoint(real_environment(), locations.cluster, locations.name, locations.region, *tls)
+    try:
+        await fetch_range(await endpoint.connect(peer), bounds, path)
+    finally:
+        await endpoint.close()
+
+
+def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> StorageView:
+    """Copy the range of a key from any replica, like `copy_replica`. It may be split or moved in the meantime.
+
+    Raises:
+        BackupError: No replica could be copied. The message has the reason for each.
+        ControlError: No member is running in `directory`.
+    """
+    deadline = None
+    while True:
+        locations, found = locate(directory, key)
+        failures = []
+        for peer in found.replicas:
+            try:
+                return copy_replica(locations, peer, Bounds(key, found.high), path, position_min)
+            except (BorealError, OSError) as error:
+                failures.append(f"{peer.name}: {error}")
+                logger.info("could not copy the range %s from %s", range_name(key), failures[-1])
+        deadline = deadline or time.monotonic() + COPY_SECONDS_MAX
+        if time.monotonic() > deadline:
+            reasons = "; ".join(failures) or "it has no serving replica"
+            raise BackupError(f"could not copy the range {range_name(key)}: {reasons}")
+        time.sleep(RETRY_SECONDS)

@@ -1,0 +1,434 @@
+"""Journal retention: decides which events to keep and removes the rest.
+
+    events over the age or size limit ──▶ verified and applied to the base snapshot, a few milliseconds at a time
+                                      ──▶ base snapshot flushed ──▶ their segments removed
+
+The oldest segment is removed first. It is kept while any of its events is still needed, by the journal for transactions
+of the last few minutes, by a replication slot, or by a storage node that does not have it on disk yet.
+`RetainedEvents.held_by` names the holder. A member without tables has no rows in its base snapshot, so it removes only
+what the storage nodes have, and nothing while there are none or some range has no serving replica.
+
+Where whole segments are too coarse, on a quiet node and for an erasure (`deploy.server.data.erasure`), the log is *cut*
+at a time, and the Raft log is emptied too. The journal needs events by its own time, which stands still without
+commits, so this may commit an empty transaction.
+
+If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
+error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import NamedTuple
+
+from deploy.server.data.space_recovery import SpaceRecovery
+from journal.errors import BorealError, CorruptData
+from journal.feeds.catch_up import NotReady
+from journal.log.event_segments import RetentionPoint
+from journal.runtime.replica import Replica
+from storage.base_snapshot import advance, open_base, rebuild
+from storage.encoding.bounds import ALL_KEYS
+from storage.erasure import erase_view, erased_us
+from storage.ranges.range_map import DURABLE_EVENTS_MIN, MapFollower, RangeMap
+from storage.store import NEWEST
+from storage.view import StorageView
+
+logger = logging.getLogger(__name__)
+
+CHECK_SECONDS = 5.0
+LENT_SECONDS = 120.0
+"""How long events are kept for a member that has received the base snapshot, so that it can fetch the later ones."""
+RETRY_SECONDS = 60.0
+OVERDUE_SHARE = 0.1
+OVERDUE_US_MIN = 60_000_000
+"""The log is cut when its oldest event exceeds the age limit by this share, and by at least this time."""
+SKEW_US_MAX = 60_000_000
+RECENT = "recent transactions (conflict_window_seconds)"
+BASE_IN_USE = "a backup, `boreal verify` or another member, which is reading the base snapshot"
+LOOP_SHARE = 0.15
+"""Fraction of the event loop's time that may be spent applying events to the base snapshot."""
+PAUSE_SECONDS_MAX = 0.05
+"""Upper bound on the pause after a step, in case the step itself was stalled, for example by the host."""
+
+
+class Limits(NamedTuple):
+    """The configured retention limits. 0 means no limit.
+
+    Attributes:
+        age_us: Events older than this are removed.
+        bytes_max: The oldest events are removed until the rest fit in this size.
+    """
+
+    age_us: int = 0
+    bytes_max: int = 0
+
+
+class RetentionHold(NamedTuple):
+    """A reason to keep old journal events, such as a replication slot.
+
+    Attributes:
+        who: Name of what needs the events, for status reports.
+        lsn, commit_ts, position: The events from this LSN onward, or after this commit timestamp (µs) or position, must
+            be kept. The defaults keep nothing.
+    """
+
+    who: str
+    lsn: int = 1 << 63
+    commit_ts: int = 1 << 63
+    position: int = 1 << 63
+
+    def forbids(self, place: RetentionPoint) -> bool:
+        """Check whether the log must not start at this point."""
+        return place.lsn > self.lsn or place.commit_ts > self.commit_ts or place.position > self.position
+
+
+class RetainedEvents(NamedTuple):
+    """Summary of the events that a node's journal retains.
+
+    Attributes:
+        position, commit_ts: Position and commit timestamp (µs) of the oldest event, or 0 if there is none.
+        byte_count: Total encoded size of the events.
+        held_by: The holder or error that prevents removing events beyond the limits, or "".
+    """
+
+    position: int
+    commit_ts: int
+    byte_count: int
+    held_by: str
+
+
+def choose(
+    limits: Limits,
+    now_us: int,
+    begin: int,
+    end: int,
+    beginnings: Iterable[RetentionPoint],
+    needs: Iterable[RetentionHold],
+) -> tuple[RetentionPoint | None, str]:
+    """Choose the new start of the event log, so that it meets `limits` but keeps the events in `needs`.
+
+    Args:
+        begin, end: The log's first and last LSN.
+        beginnings: The points at which the log can start, oldest first.
+
+    Returns:
+        (new start, holder). The start is None if nothing can be removed. The holder names what prevents removing more,
+            or is "" if nothing does.
+    """
+    chosen = None
+    needs = list(needs)
+    for place in beginnings:
+        is_old = limits.age_us and place.commit_ts < now_us - limits.age_us
+        if not is_old and not (limits.bytes_max and end - begin > limits.bytes_max):
+            break
+        for need in needs:
+            if need.forbids(place):
+                return chosen, need.who
+        chosen, begin = place, place.lsn
+    return chosen, ""
+
+
+def storage_holds(view: StorageView, ranges: RangeMap) -> list[RetentionHold]:
+    """Return what the storage nodes need of the journal, according to a member's storage view and its map."""
+    # A copy that is being built may be abandoned, and the next may have to start earlier.
+    if (each := ranges.first_unserved()) is not None:
+        return [RetentionHold(f"the range {each.name}, which no storage node serves (see sys.ranges)", position=0)]
+    if ranges.ranges:
+        who = f"the storage nodes, of which one has only position {ranges.durable_position} on disk (see sys.ranges)"
+        return [RetentionHold(who, position=ranges.durable_position)]
+    if view.bounds != ALL_KEYS:
+        return [RetentionHold("the lack of storage nodes: this member has no tables", position=0)]
+    return []
+
+
+class Retention:
+    """Enforces journal retention on one node.
+
+    Args:
+        path: Directory of the base snapshot. A witness has neither a base snapshot nor a storage view.
+        view: The node's storage view, or None on a witness.
+        view_retention_us: How long superseded row versions are kept. 0 means forever.
+        slots_lsn: Callback that returns the oldest LSN needed by a replication slot, or None if none is needed.
+
+    Attributes:
+        recovery: Provides the base snapshot when the disk has no room to advance it.
+    """
+
+    recovery: SpaceRecovery | None = None
+
+    def __init__(
+        self,
+        limits: Limits,
+        path: Path,
+        replica: Replica,
+        view: StorageView | None,
+        view_retention_us: int,
+        slots_lsn: Callable[[], int | None],
+    ) -> None:
+        self._limits = limits
+        self._path = path
+        self._replica = replica
+        self._log = replica.events
+        self._keeper = replica.keeper
+        self._view = view
+        self._map = None if view is None else MapFollower(view)
+        self._view_retention_us = view_retention_us
+        self._slots_lsn = slots_lsn
+        self._held_by = ""
+        self._base_lock = asyncio.Lock()
+        self._lent_until = 0.0
+        self._oldest = (0, 0)
+        self._retry_at = 0.0
+        self._sealed = (0, 0)  # the Raft segment before which all are to be deleted, and the position at that time
+        self._started_us = replica.clock.present_us - self._monotonic_us()
+        self._offset_us = replica.frontier.commit_ts - self._monotonic_us()
+
+    def _monotonic_us(self) -> int:
+        return int(self._replica.environment.clock.monotonic() * 1e6)
+
+    def now_us(self) -> int:
+        """Return the time by which history expires: the clock's, without steps forward that no commit has confirmed.
+
+        The clock's time at startup counts once a majority of the voters has about the same.
+        """
+        replica, monotonic_us = self._replica, self._monotonic_us()
+        self._offset_us = max(self._offset_us, replica.frontier.commit_ts - monotonic_us)
+        if self._offset_us < self._started_us:
+            voters = replica.membership.configuration.voters
+            offsets = [replica.reads.clock_watch.offset(name) for name in voters]
+            agreeing = sum([each is not None and abs(each.offset_us) < SKEW_US_MAX for each in offsets])
+            if replica.membership.is_alone or 2 * (agreeing + (replica.name in voters)) > len(voters):
+                self._offset_us = self._started_us
+        return min(replica.clock.present_us, monotonic_us + self._offset_us)
+
+    @property
+    def kept(self) -> RetainedEvents:
+        """Return a summary of the retained events, for status and metrics."""
+        log = self._log
+        position = log.first_position
+        if position > log.position:
+            return RetainedEvents(0, 0, 0, self._held_by)
+        # reading would force a pending large event to be written in one step
+        if self._oldest[0] != position and not log.large_behind:
+            self._oldest = position, next(log.read(position)).commit_ts
+        return RetainedEvents(*self._oldest, log.written_lsn - log.first_lsn, self._held_by)
+
+    @property
+    def has_tables(self) -> bool:
+        """Check whether the base snapshot includes the tables, or only the system keys."""
+        return self._view is not None and self._view.bounds == ALL_KEYS
+
+    async def run(self) -> None:
+        """Remove old events periodically until canceled. Return immediately if there are no limits."""
+        while self._limits != Limits():
+            await asyncio.sleep(CHECK_SECONDS)
+            beginning, self._held_by = self._choose()
+            if beginning is None:
+                if self._held_by == RECENT and self._log.commit_ts < self.now_us() - self._keeper.kept_us:
+                    await self._replica.commit_nothing()  # on a full disk, no other commit moves the journal's time
+                await self._cut_overdue()
+                continue
+            async with self._base_lock:
+                if await self._prepare(beginning):
+                    await self._keeper.remove_events(beginning)
+                    logger.info("the journal now begins at position %d", beginning.position + 1)
+                    continue
+            await asyncio.sleep(RETRY_SECONDS)
+
+    async def _cut_overdue(self) -> None:
+        """Enforce the age limit on events whose segment fills too slowly."""
+        age_us = max(self._limits.age_us, self._keeper.kept_us)
+        before_us = self.now_us() - age_us
+        try:
+            if self._limits.age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
+                self._held_by = await self._cut(before_us)
+                if not self._held_by:
+                    await self._seal_raft_log()
+            await self._compact_sealed()
+        except OSError as error:
+            self._held_by = f"a file that could not be written: {error}"
+
+    def _has_before(self, commit_ts: float) -> bool:
+        """Check whether the log may have an event from before a timestamp (µs)."""
+        return self._log.first_position <= self._log.position and self.kept.commit_ts < commit_ts
+
+    async def _cut(self, before_us: int) -> str:
+        """Remove the events from before a timestamp (µs). Return what prevents that, or "". Raises OSError."""
+        log, replica = self._log, self._replica
+        if self._base_lock.locked():
+            return BASE_IN_USE
+        if time.monotonic() < self._retry_at:
+            return self._held_by or "the base snapshot, which could not be updated"
+        async with self._base_lock:
+            if log.large_behind or replica.applier.is_suspended:
+                return "events that are still being written"
+            cut = log.cut_before(before_us)
+            if cut is None:
+                return ""
+            point = cut.point
+            if self._keeper.removable_through < point.commit_ts < self.now_us() - self._keeper.kept_us:
+                await replica.commit_nothing()
+            if any(hold.position for hold in self._storage_holds()):
+                for _ in range(point.position + DURABLE_EVENTS_MIN - replica.frontier.position):
+                    await replica.commit_nothing()  # or the storage nodes' progress is not recorded
+            if holder := next((hold.who for hold in self._holds() if hold.forbids(point)), ""):
+                return holder
+            if self._view is not None and self.recovery is None and not self._path.exists():
+                needed_bytes = self._view.files.rocksdb_property("rocksdb.live-sst-files-size")
+                if shutil.disk_usage(self._path.parent).free < needed_bytes:
+                    return "free disk space for the base snapshot, which is as large as the tables"
+            if not await self._prepare(point):
+                self._retry_at = time.monotonic() + RETRY_SECONDS
+                return self._held_by
+            await self._keeper.cut_events(cut)
+        logger.info("the journal now begins at position %d", point.position + 1)
+        return ""
+
+    async def _seal_raft_log(self) -> None:
+        self._sealed = await self._replica.seal_log(), self._replica.frontier.position
+
+    async def _compact_sealed(self) -> bool:
+        """Try to delete the Raft segments before the last seal, and return whether they are gone."""
+        replica, (sequence, position) = self._replica, self._sealed
+        if replica.log.first_sequence < sequence:
+            # The log always keeps an entry, and the fragments of abandoned transactions expire by the journal's time.
+            is_stale = replica.frontier.commit_ts < self.now_us() - self._keeper.kept_us
+            if is_stale or replica.frontier.position == position:
+                await replica.commit_nothing()
+            await self._keeper.compact_now()
+        return replica.log.first_sequence >= sequence
+
+    async def erase_events(self, before_us: int) -> AsyncGenerator[str, None]:
+        """Remove the events from before a timestamp (µs), and all present Raft entries. Raises OSError.
+
+        The generator yields what it is waiting for, and the caller should then pause.
+        """
+        while holder := await self._cut(before_us):
+            yield holder
+        await self._seal_raft_log()
+        while not await self._compact_sealed():
+            yield "a large transaction to end, or a quorum"
+
+    async def erase_base(self, before_us: int) -> AsyncGenerator[str, None]:
+        """Erase the base snapshot like `erase_view`, after `erase_events` and after the node's own storage view."""
+        while self._view is not None and self._path.exists():
+            if self._base_lock.locked():
+                yield BASE_IN_USE
+                continue
+            try:
+                async with self._base_lock:
+                    # Rewriting shared files would make a second copy of the tables, for which there is no room.
+                    if self.recovery is not None and await self.recovery.renew_shared():
+                        return
+                    try:
+                        with closing(open_base(self._path, self._view.bounds)) as base:
+                            if erased_us(base) < before_us:
+                                async for holder in erase_view(base, before_us, lambda: NEWEST):
+                                    yield holder
+                    except CorruptData as error:
+                        logger.error("%s; rebuilding the base snapshot from the storage view", error)
+                        await rebuild(self._path, self._view)
+                return
+            except BorealError as error:
+                yield f"the base snapshot, which could not be updated: {error}"
+                await asyncio.sleep(RETRY_SECONDS)
+
+    def set_age(self, age_us: int) -> None:
+        """Change the age limit of a node that was started with one."""
+        self._limits = self._limits._replace(age_us=age_us)
+
+    @asynccontextmanager
+    async def pause(self) -> AsyncIterator[Path]:
+        """Keep all events and leave the base snapshot closed. Yield its directory, which may not exist."""
+        async with self._base_lock:
+            yield self._path.absolute()
+
+    @asynccontextmanager
+    async def lend(self) -> AsyncIterator[str]:
+        """Lock the base snapshot and yield its directory, for transfer to another member.
+
+        The base snapshot is the copy of the tables that stands in for the events removed from the journal.
+
+        Raises:
+            NotReady: The snapshot is already locked or does not exist.
+        """
+        if self._base_lock.locked() or not self._path.exists():
+            raise NotReady("the base snapshot is busy or does not exist")
+        async with self._base_lock:
+            try:
+                yield str(self._path)
+            finally:
+                self._lent_until = time.monotonic() + LENT_SECONDS
+
+    async def _prepare(self, beginning: RetentionPoint) -> bool:
+        """Advance the base snapshot to `beginning`. Return True if the events before it can now be removed."""
+        if self._view is None:
+            return True
+        try:
+            if self.recovery and await self.recovery.covers(beginning.position, beginning.lsn - self._log.first_lsn):
+                return True
+            try:
+                await self._advance_base(beginning, self._view)
+            except CorruptData as error:
+                logger.error("%s; rebuilding the base snapshot from the storage view", error)
+                await rebuild(self._path, self._view)
+                await self._advance_base(beginning, self._view)
+        except (BorealError, OSError) as error:
+            self._held_by = f"the base snapshot, which could not be updated: {error}"
+            logger.error("could not remove old events from the journal: %s", error)
+            return False
+        return True
+
+    def _choose(self) -> tuple[RetentionPoint | None, str]:
+        log = self._log
+        return choose(self._limits, self.now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
+
+    def _storage_holds(self) -> list[RetentionHold]:
+        return [] if self._view is None or self._map is None else storage_holds(self._view, self._map.current())
+
+    def _holds(self) -> list[RetentionHold]:
+        log = self._log
+        needs = [RetentionHold(RECENT, commit_ts=self._keeper.removable_through)]
+        needs += self._storage_holds()
+        lsn = self._slots_lsn()
+        if lsn is not None:
+            needs.append(RetentionHold("a replication slot", lsn=lsn))
+        if time.monotonic() < self._lent_until:
+            needs.append(RetentionHold("a member that is catching up from the base snapshot", lsn=log.first_lsn))
+        return needs
+
+    async def _advance_base(self, beginning: RetentionPoint, view: StorageView) -> None:
+        """Durably apply all events before `beginning` to the base snapshot.
+
+        The node's storage view is flushed first, so that its durable state is never behind the base snapshot.
+        """
+        await view.flush_async()
+        base = open_base(self._path, view.bounds)
+        try:
+            horizon = 0
+            if self._view_retention_us:
+                horizon = min(beginning.commit_ts + 1, self.now_us() - self._view_retention_us)
+            if base.frontier.position < self._log.first_position - 1:
+                raise CorruptData(
+                    f"{self._path} is at position {base.frontier.position}; the journal begins at "
+                    f"{self._log.first_position}"
+                )
+            await _run_paced(advance(base, self._log.verified_events(), beginning.position, horizon))
+            await base.flush_async()
+        finally:
+            base.close()
+
+
+async def _run_paced(work: Iterator[None]) -> None:
+    """Run `work` step by step, pausing so that it uses about `LOOP_SHARE` of the event loop's time."""
+    began = time.monotonic()
+    for _ in work:
+        worked = time.monotonic() - began
+        await asyncio.sleep(min(worked * (1 / LOOP_SHARE - 1), PAUSE_SECONDS_MAX))
+        began = time.monotonic()

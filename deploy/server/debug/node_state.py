@@ -1,0 +1,56 @@
+"""The diagnostic state that a running node contributes to a debug bundle: information only its process has."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from deploy.server.config import Config
+from deploy.server.monitoring.status import NodeStatus
+
+if TYPE_CHECKING:
+    from prometheus_client.registry import Collector
+
+FRAMES_MAX = 20
+
+
+class Picture(msgspec.Struct):
+    """A running node's diagnostic state at one point in time.
+
+    Attributes:
+        settings: The settings in effect.
+        metrics: The same text as `GET /metrics`.
+        tasks: Stack traces of the tasks in the event loop.
+    """
+
+    status: NodeStatus
+    settings: dict[str, Any]
+    metrics: str
+    tasks: str
+
+
+def capture_node_state(status: NodeStatus, config: Config, metrics: Collector) -> Picture:
+    """Capture the node's diagnostic state. Must be called in the node's event loop."""
+    # not needed by processes that only decode a `Picture`
+    from prometheus_client import CollectorRegistry, generate_latest
+
+    registry = CollectorRegistry()
+    registry.register(metrics)
+    return Picture(status, shown_settings(config), generate_latest(registry).decode(), "\n".join(_tasks()))
+
+
+def shown_settings(config: Config) -> dict[str, Any]:
+    """Return all settings as a dict. They hold only the paths of secrets, so nothing needs redacting."""
+    found: dict[str, Any] = msgspec.to_builtins(config.by_name())
+    return found
+
+
+def _tasks() -> Iterator[str]:
+    """Yield the stack of each asyncio task, with function names and line numbers but no values."""
+    for task in asyncio.all_tasks():
+        yield f"{task.get_name()}: {getattr(task.get_coro(), '__qualname__', '')}"
+        for frame in task.get_stack(limit=FRAMES_MAX):
+            yield f'  File "{frame.f_code.co_filename}", line {frame.f_lineno} in {frame.f_code.co_name}'

@@ -1,0 +1,209 @@
+"""Diagnoses a node's problems in plain sentences, so that `boreal status` can be read without knowing normal values.
+
+Each message states the problem and what it means or what to do. `deploy.server.monitoring.alerts` has the equivalent
+Prometheus rules.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from deploy.server.backup.status_file import BackupRecord, key_warning
+from deploy.server.data.disk_space import DISK_FREE_MIN, is_low
+from journal.errors import HistoryDiffers
+
+if TYPE_CHECKING:
+    from deploy.server.monitoring.status import NodeStatus
+    from journal.runtime.report import ClusterStatus, MemberStatus
+    from storage.ranges.reports import Overview
+
+DISK_MS_MAX = 25
+"""fsync latency above this is noticeable in every COMMIT. Good disks take less than 1 ms."""
+ENTRIES_BEHIND_MAX = 5000
+CLOCK_OFFSET_MS_MAX = 100
+CERTIFICATE_DAYS_MIN = 30
+REFUSED_PER_MINUTE_MAX = 60
+DISK_FULL_SECONDS_MIN = 6 * 3600
+DISK_TREND_SECONDS_MIN = 1800
+"""A shorter trend may be only one bulk load."""
+DAY_SECONDS = 86_400
+DISK_SPACE = "disk space"
+UNLIMITED_JOURNAL = (
+    "The disk is more than half full, and the journal keeps every transaction forever. Set journal_retention_hours or "
+    "journal_bytes_max."
+)
+_FREE_SPACE = "Free space as described in docs/guides/disk-space.md."
+NO_STORAGE_NODE = (
+    "This member has no tables, and the cluster has no storage node, so gateways cannot read tables. Start a node with "
+    'roles = ["storage"], or give this member all three roles.'
+)
+
+
+def problems_of(
+    status: NodeStatus, certificates: Mapping[str, float], backup: BackupRecord | None = None
+) -> Iterator[str]:
+    """Yield a message for each problem that needs an operator's attention, the most severe first.
+
+    Args:
+        certificates: Expiry times by setting name, in seconds since the Unix epoch.
+        backup: Status of this node's last backup, if there is one.
+    """
+    for member in status.cluster.members if status.cluster is not None else ():
+        if member.differs:
+            yield f"{member.name} and this node have committed different transactions. {HistoryDiffers.next_step}"
+    if status.waiting_for:
+        yield f"This node is not ready. It is waiting for {status.waiting_for}."
+    yield from _of_space(status)
+    if status.cluster is not None:
+        yield from _of_connections(status.cluster, status.name)
+    if status.disk_ms > DISK_MS_MAX:
+        yield _of_disk("", status.disk_ms, status.name, status.cluster)
+    if status.cluster is not None:
+        for member in status.cluster.members:
+            if member.name != status.name and member.connected:
+                yield from _of_member(member, status.cluster)
+        if status.cluster.clock_distrusted:
+            yield (
+                "This host's clock differs from the other members' clocks by more than its error bound. Check its time "
+                "synchronization (chronyc tracking)."
+            )
+    if backup is not None and backup.is_overdue(time.time()):
+        yield (
+            f"The last backup, to {backup.target}, is {duration_text(time.time() - backup.at)} old. Check that "
+            "`boreal backup` is still running. If backups now run on another node, remove backup.json from the data "
+            "directory."
+        )
+    if backup is not None and (warning := key_warning(backup.target, backup.kms_keys, status.kms_key)):
+        yield f"{warning} This warning ends with the next backup after that."
+    for setting, ends_at in certificates.items():
+        days = (ends_at - time.time()) / DAY_SECONDS
+        if days <= 0:
+            yield f"The certificate in {setting} expired {-days:.0f} days ago. Renew it and reload the node."
+        elif days < CERTIFICATE_DAYS_MIN:
+            yield f"The certificate in {setting} expires in {days:.0f} days. Renew it and reload the node."
+    if status.refused_per_minute > REFUSED_PER_MINUTE_MAX:
+        yield (
+            f"{status.refused_per_minute} transactions on this node failed in the last minute because of write "
+            f"conflicts on {status.refused_for}. "
+            "Query sys.conflicts for the rows and the winning transactions."
+        )
+    if status.journal_held_by:
+        yield f"The journal is growing because old events cannot be removed. They are held by {status.journal_held_by}."
+
+
+def fills_disk(journal_bytes: int, free_bytes: int, total_bytes: int) -> bool:
+    """Check whether a disk is half full. A journal that takes less than a hundredth of it is not the reason."""
+    return 2 * free_bytes < total_bytes <= 100 * journal_bytes
+
+
+def _of_space(status: NodeStatus) -> Iterator[str]:
+    room, seconds = status.disk_room_bytes, status.disk_full_in_seconds
+    if status.writes_refused:
+        yield f"Writes are refused, because too little disk space is left. {_FREE_SPACE}"
+    if room == 0 and status.disk_total_bytes:
+        yield (
+            f"The disk is full: {status.disk_free_bytes >> 20} MB are free, {(status.disk_reserve_bytes or 0) >> 20} "
+            f"MB are reserved, and the node needs some room beyond that. {_FREE_SPACE}"
+        )
+    elif room is not None:
+        is_soon = seconds is not None and seconds < DISK_FULL_SECONDS_MIN
+        if is_low(room, status.disk_total_bytes) or (is_soon and status.disk_trend_seconds >= DISK_TREND_SECONDS_MIN):
+            when = "" if seconds is None else f", which last {duration_text(seconds)} at the recent rate"
+            yield f"The disk is filling up: {room >> 20} MB are left{when}. {_FREE_SPACE}"
+    for member in status.cluster.members if status.cluster is not None else ():
+        if member.is_disk_full and member.name != status.name:
+            yield f"The disk of {member.name} is full. {_FREE_SPACE}"
+    if status.journal_fills_disk:
+        yield UNLIMITED_JOURNAL
+
+
+def storage_problems(storage: Overview) -> Iterator[str]:
+    """Yield a message for each problem of the ranges and storage nodes, the most severe first."""
+    readable = [sum(one.state in ("serving", "leaving") for one in each.replicas) for each in storage.ranges]
+    if count := readable.count(0):
+        yield (
+            f"{count} of {len(readable)} ranges cannot be read, because none of their replicas is serving. Statements "
+            "that need them fail. Start their storage nodes."
+        )
+    for node in storage.nodes:
+        if not node.is_reachable and (node.replicas or not node.is_draining):
+            yield (
+                f"Storage node {node.name} ({node.address}) cannot be reached. Its replicas are rebuilt elsewhere "
+                "after replica_lost_seconds, if its region has a spare node. "
+                f"If it is gone for good, run `boreal storage drain {node.name}`."
+            )
+        elif node.disk_free_bytes is not None and node.disk_free_bytes < DISK_FREE_MIN * (node.disk_total_bytes or 0):
+            yield f"The disk of storage node {node.name} is more than {1 - DISK_FREE_MIN:.0%} full. Add a storage node."
+    if count := readable.count(1):
+        yield (
+            f"{count} of {len(readable)} ranges have only one serving replica. If its disk fails, they must be rebuilt "
+            "from the journal or restored from a backup."
+        )
+
+
+def duration_text(seconds: float) -> str:
+    """Format a duration roughly, such as "3 hours"."""
+    if seconds < 120:
+        return f"{seconds:.0f} seconds"
+    hours = seconds / 3600
+    return (
+        f"{seconds / 60:.0f} minutes" if hours < 2 else f"{hours:.0f} hours" if hours < 48 else f"{hours / 24:.0f} days"
+    )
+
+
+def _of_disk(whose: str, disk_ms: float, name: str, cluster: ClusterStatus | None) -> str:
+    if cluster is None:
+        harmed = "Every COMMIT waits for an fsync."
+    elif cluster.leader == name:
+        harmed = f"This delays every COMMIT in the cluster, because {name} is the leader."
+    elif any(member.name == name and member.witness for member in cluster.members):
+        harmed = "This delays no COMMIT while the full members are healthy."
+    else:
+        harmed = f"This delays only the clients of {name}."
+    return (
+        f"The disk{whose} is slow: recent fsyncs took {disk_ms:.0f} ms each. {harmed} Check for competing I/O or a "
+        "failing disk."
+    )
+
+
+def _of_connections(cluster: ClusterStatus, own_name: str) -> Iterator[str]:
+    """Yield messages about unreachable voting members and the consequences for the quorum."""
+    # Ignore non-voting members: the quorum does not depend on them.
+    others = [member for member in cluster.members if member.name != own_name and member.voter]
+    lost = [member for member in others if not member.connected]
+    if len(lost) == len(others) > 1:
+        yield (
+            f"This node cannot reach any other voting member ({', '.join(member.name for member in others)}). Check "
+            "its network connection. "
+            "It cannot accept writes. If the others can reach each other, they continue without it."
+        )
+        return
+    for member in lost:
+        yield (
+            f"{member.name} ({member.host}:{member.port}) cannot be reached from this node. Check that host and its "
+            "network."
+        )
+    voters = [member for member in cluster.members if member.voter]
+    reached = [member for member in voters if member.name == own_name or member.connected]
+    if cluster.has_majority and len(voters) // 2 + 1 == len(reached) < len(voters):
+        yield (
+            f"{len(reached)} of {len(voters)} voting members are up. One more failure will lose quorum and stop writes."
+        )
+
+
+def _of_member(member: MemberStatus, cluster: ClusterStatus) -> Iterator[str]:
+    if member.disk_ms is not None and member.disk_ms > DISK_MS_MAX:
+        yield _of_disk(f" of {member.name}", member.disk_ms, member.name, cluster)
+    if member.entries_behind is not None and member.entries_behind > ENTRIES_BEHIND_MAX:
+        yield (
+            f"{member.name} is {member.entries_behind:,} journal entries behind the leader. Check its disk and its "
+            "network link to the leader."
+        )
+    if member.clock_offset_us is not None and abs(member.clock_offset_us) > CLOCK_OFFSET_MS_MAX * 1000:
+        side = "ahead of" if member.clock_offset_us > 0 else "behind"
+        yield (
+            f"The clock of {member.name} is {abs(member.clock_offset_us) / 1000:.0f} ms {side} this host's. Check time "
+            "synchronization on both hosts."
+        )

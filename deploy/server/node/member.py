@@ -1,0 +1,344 @@
+"""The journal part of a member: its replica, its view, journal retention, and what it offers to other nodes.
+
+| kind of member          | view        | serves gateways and storage nodes |
+| ----------------------- | ----------- | --------------------------------- |
+| single node             | all keys    | only its own workers              |
+| full node, follower     | all keys    | yes                               |
+| member without tables   | system keys | yes                               |
+| witness                 | none        | no                                |
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from dataclasses import replace
+from functools import partial
+from os.path import abspath
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from deploy.server.admin.api import RangeLocation, RangeLocations
+from deploy.server.config import Config
+from deploy.server.data.disk_space import DiskSpace
+from deploy.server.data.retention import Limits, Retention
+from deploy.server.data.space_recovery import SpaceRecovery
+from deploy.server.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
+from deploy.server.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, fills_disk
+from deploy.server.monitoring.status import NodeStatus, utc_text
+from deploy.server.node.context import HOUR_US, naming
+from deploy.server.node.journal_part import CLUSTER_STATUS, JournalPart
+from deploy.server.node.strong_reads import ReplicaReads
+from frontend.stream.retention import SlotRetention, member_slots
+from journal.callbacks import result_of
+from journal.configuration import Peer
+from journal.event import Proposal, Verdict, Write
+from journal.remote.gateway_services import GatewayServices
+from journal.runtime.replica import Replica, ReplicaSettings
+from storage.ranges.range_map import RangeMap
+from storage.ranges.read_requests import OVERVIEW
+from storage.ranges.reports import Overview
+from storage.view import WRITE_BUFFER_BYTES, StorageView
+
+if TYPE_CHECKING:
+    from journal.remote.channel import Endpoint
+    from journal.remote.port import MemberPort
+
+logger = logging.getLogger(__name__)
+
+LOANS_NAME = "loans"
+SPACE_CHECK_SECONDS = 0.25
+READ_SECONDS_MAX = 0.9
+"""Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
+
+
+class Member(JournalPart):
+    """A journal replica with its view.
+
+    Attributes:
+        reads: Confirms strong reads. None on a witness and on a single node.
+        slot_retention: What replication slots need. None on a witness. The SQL part sets it, if there is one.
+    """
+
+    replica: Replica
+    retention: Retention
+    gateway_services: GatewayServices | None = None
+    reads: ReplicaReads | None = None
+    slot_retention: SlotRetention | None = None
+
+    async def start(self) -> str:
+        """Open the view and the replica, and replay the events that the view lacks."""
+        config, context, closing = self.config, self.context, self.context.closing
+        began = time.perf_counter()
+        install_received_base(context.environment.disk, context.directory, has_tables=config.node.has_all_tables)
+        following: ViewConsumer | None = None
+        if not config.node.is_witness:
+            following = ViewConsumer(
+                context.directory,
+                config.limits.cache_bytes,
+                has_tables=config.node.has_all_tables,
+                write_buffer_bytes=context.disk.fitted(4 * WRITE_BUFFER_BYTES) // 4,  # a compaction rewrites many
+            )
+            closing.callback(following.close)
+        replica = self.replica = Replica(
+            context.environment,
+            replace(
+                replica_settings(config, context.disk), stopped_at=context.stopped_at, applied_by=context.applied_by
+            ),
+            address=config.node.peer_address,
+            peers=config.node.peers,
+            server_tls=context.peer_tls[0],
+            client_tls=context.peer_tls[1],
+        )
+        if context.disk.reserve_bytes:
+            replica.space.measure, replica.space.reserve_bytes = context.disk.measure, context.disk.reserve_bytes
+        self.lifetime = replica.lifetime
+        view_opened = time.perf_counter()
+        with naming("peer_port", config.node.peer_address[1]):
+            await replica.start()
+        journal_opened = time.perf_counter()
+        closing.push_async_callback(replica.stop)
+        replica.check_space()
+        context.spawn(self._check_space())
+        replayed = 0
+        if following is not None:
+            replayed = await following.follow(replica, is_member=bool(config.node.members))
+            self.view = following.view
+        view_current = time.perf_counter()
+        self.retention = self._retention()
+        if self.view is not None:
+            replica.feeds.server.base = self.retention
+            if not context.hosted_as:  # `boreal serve` restores earlier times from the base snapshot
+                self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
+        context.disk.unwritten_bytes = partial(self._view_bytes, "rocksdb.cur-size-all-mem-tables")
+        if not context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
+            context.disk.data_bytes = lambda: self._event_bytes + self._view_bytes("rocksdb.live-sst-files-size")
+        if config.node.members:
+            context.spawn(self._hasten_elections())
+            self.probe_with(partial(replica.reads.barrier, for_client=False))
+            if self.view is not None:
+                self._serve_other_nodes(self.view)
+        elif config.node.workers > 1 and self.view is not None:
+            endpoint, _ = self._serve_clients(self.view)
+            endpoint.serve(OVERVIEW, lambda channel, _, reply: reply(Overview()))
+            with naming("data_directory", config.node.data_directory):
+                await endpoint.listen(*config.node.peer_address)
+        return (
+            f"storage view opened in {view_opened - began:.2f} s, journal in {journal_opened - view_opened:.2f} s, "
+            f"{replayed} events replayed in {view_current - journal_opened:.2f} s"
+        )
+
+    def _serve_clients(self, view: StorageView) -> tuple[Endpoint, MemberPort]:
+        """Answer the requests that a gateway needs in order to start, to follow the journal and to commit."""
+        from journal.remote.port import MemberPort  # a node that is alone needs neither
+        from storage.ranges.system_view import serve_system_keys
+
+        replica = self.replica
+        endpoint = self.endpoint = self.context.open_endpoint()
+        self.gateway_services = GatewayServices(replica, endpoint)
+        serve_system_keys(endpoint, view)
+        endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(replica.report(has_majority=self.has_joined)))
+        return endpoint, MemberPort(replica, endpoint)
+
+    def _serve_other_nodes(self, view: StorageView) -> None:
+        """Accept the channels of gateways and storage nodes on the peer port."""
+        from frontend.services.node_leases import gateway_formats  # a single node needs none of these
+        from storage.ranges.placement import PlacementLimits
+        from storage.ranges.placer import Placer
+        from storage.ranges.transfer import RangeLender
+
+        config, context, replica = self.config, self.context, self.replica
+        endpoint, port = self._serve_clients(view)
+        limits = PlacementLimits(*(getattr(config.ranges, name) for name in PlacementLimits._fields))
+
+        def oldest_format() -> int:
+            return min([*replica.transport.member_formats().values(), *gateway_formats(view).values()])
+
+        self.placer = Placer(
+            endpoint,
+            view,
+            replica.propose,
+            replica.transaction_ids.next,
+            lambda: replica.is_leader,
+            limits,
+            oldest_format,
+        )
+        self.reads = ReplicaReads(replica.reads, context.environment.clock, config.consensus, READ_SECONDS_MAX)
+        port.confirm = self.reads.confirm
+        if config.node.has_all_tables:
+            lender = RangeLender(endpoint, self.lifetime, context.directory / LOANS_NAME, lambda bounds: view)
+            context.closing.push_async_callback(lender.close)
+        else:
+            slots = member_slots(view, replica, config.node.node_id)
+            self.slot_retention = SlotRetention(
+                slots, replica.events, bytes_max=config.retention.slot_bytes_max, retention_us=context.retention_us
+            )
+
+    def run(self) -> None:
+        """Start removing old events and row versions, and placing ranges."""
+        if self.view is not None:
+            self.maintain_view(self.view)
+        if self.endpoint is not None and self.slot_retention is not None:
+            self.slot_retention.serve(self.endpoint)
+        if self.placer is not None:
+            self.context.spawn(self.placer.run())
+        self.context.spawn(self.retention.run())
+        if (recovery := self.retention.recovery) is not None:
+            self.context.spawn(recovery.compact())
+            self.context.spawn(recovery.tend_base(self.retention.pause))
+
+    @property
+    def _event_bytes(self) -> int:
+        return self.replica.events.written_lsn - self.replica.events.first_lsn
+
+    def _view_bytes(self, name: str) -> int:
+        return self.view.files.rocksdb_property(name) if self.view is not None and not self.view.is_closed else 0
+
+    @property
+    def journal_fills_disk(self) -> bool:
+        """Check whether the journal is kept forever, on a disk that is half full."""
+        config, disk = self.config, self.context.disk
+        is_unlimited = not (config.retention.journal_retention_hours or config.retention.journal_bytes_max)
+        return is_unlimited and fills_disk(self._event_bytes, disk.free_bytes, disk.total_bytes)
+
+    async def _hasten_elections(self) -> None:
+        while await self.context.needs_leader.wait():
+            self.context.needs_leader.clear()
+            self.replica.consensus.hasten_election()
+            self.replica.driver.wake()
+
+    async def _check_space(self) -> None:
+        has_warned = False
+        while True:
+            await asyncio.sleep(SPACE_CHECK_SECONDS)
+            self.replica.check_space()
+            if not has_warned and (has_warned := self.journal_fills_disk):
+                logger.warning("%s", UNLIMITED_JOURNAL)
+
+    @property
+    def waiting_for(self) -> str:
+        """Return what this member lacks besides a quorum, or ""."""
+        return DISK_SPACE if self.context.disk.is_full or self.replica.space.refuses_writes else ""
+
+    def range_locations(self) -> RangeLocations:
+        """Return where a local process finds the serving replicas of each range, those in this region first."""
+        config = self.config
+        found = RangeMap.read(self.view.store, self.view.snapshot) if self.view is not None else RangeMap()
+        ranges = []
+        for each in found.ranges:
+            nodes = [found.nodes[one.node] for one in each.replicas if one.state == "serving"]
+            nodes.sort(key=lambda node: node.region != config.node.region)
+            ranges.append(RangeLocation(each.low, each.high, [Peer(node.name, node.host, node.port) for node in nodes]))
+        ca, certificate, key = map(abspath, config.node.peer_files)
+        files = (ca, certificate, key) if self.context.peer_tls[0] is not None else None
+        return RangeLocations(config.node.peer_cluster, config.node.name, config.node.region, files, ranges)
+
+    async def horizon(self) -> int:
+        """Invalidate the slots that lag too far. Return the commit timestamp (µs) from which to keep history, or 0."""
+        slots, now_us, retention_us = self.slot_retention, self.retention.now_us(), self.context.retention_us
+        if slots is None or not retention_us:
+            return 0
+        slots.invalidate_lagging(now_us)
+        needed = slots.needed()
+        return now_us - retention_us if needed is None else min(now_us - retention_us, needed.commit_ts)
+
+    async def needed_us(self) -> int:
+        """Return the commit timestamp (µs) from which replication slots need old row versions."""
+        return self.slot_retention.needed_us() if self.slot_retention is not None else 0
+
+    async def commit(self, writes: list[Write]) -> Verdict:
+        """Commit writes to system keys, as of this node's frontier."""
+        replica = self.replica
+        return await replica.submit(Proposal(replica.transaction_ids.next(), replica.frontier.commit_ts, writes))
+
+    def _retention(self) -> Retention:
+        settings, replica = self.config.retention, self.replica
+        return Retention(
+            Limits(round(settings.journal_retention_hours * HOUR_US), settings.journal_bytes_max),
+            self.context.directory / BASE_NAME,
+            replica,
+            self.view,
+            self.context.retention_us,
+            lambda: self.slot_retention.needed_lsn() if self.slot_retention is not None else None,
+        )
+
+    async def hand_over(self) -> None:
+        """Transfer leadership before shutting down. If no member is suitable, the others elect a leader later."""
+        if not self.replica.is_leader or self.replica.membership.is_alone:
+            return
+        verdict: Verdict | None = await result_of(partial(self.replica.members.transfer, None))
+        if verdict is not None:
+            logger.warning("could not transfer leadership before shutdown: %s", verdict.reason)
+
+    @property
+    def position(self) -> int:
+        """Return the position of the last event that the replica has applied."""
+        return self.replica.frontier.position
+
+    @property
+    def leader_name(self) -> str | None:
+        """Return the leader's name, or None if no leader is known."""
+        return self.replica.leader_name
+
+    @property
+    def has_joined(self) -> bool:
+        """Check whether a quorum recently confirmed that this node is up to date. A single node is its own quorum."""
+        return self.replica.is_leader if self.readiness is None else self.readiness.has_majority
+
+    async def fetch_ranges(self) -> Overview:
+        """Return the key ranges and the state of the storage nodes. A witness knows of none."""
+        return await self.placer.fetch_overview() if self.placer is not None else Overview()
+
+    def describe(self, status: NodeStatus) -> None:
+        """Fill in the leadership, the retained events and the other members."""
+        replica, readiness, kept = self.replica, self.readiness, self.retention.kept
+        status.leader = replica.is_leader
+        status.journal_begins, status.journal_begins_at = kept.position, utc_text(kept.commit_ts)
+        status.journal_bytes, status.journal_held_by = kept.byte_count, kept.held_by
+        status.journal_fills_disk, status.writes_refused = self.journal_fills_disk, replica.space.refuses_writes
+        status.disk_ms = round(replica.driver.disk_seconds * 1000, 1)
+        if readiness is None:
+            return
+        if replica.transport.is_paused:
+            status.waiting_for = f"{DISK_SPACE}, and has stopped following the leader"
+        elif not readiness.has_majority:
+            status.waiting_for = f"a majority of the members: {readiness.reason or 'no answer'}"
+            if lacking := replica.histories.waiting_for:
+                status.waiting_for += f"; and for {lacking}"
+        if names := replica.members.turned_away_by:
+            status.waiting_for = f"{', '.join(names)} to accept {status.name} as a member (it may have been removed)"
+        status.cluster = replica.report(has_majority=self.has_joined)
+
+
+def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:
+    """Return the journal's share of a member's settings."""
+    segment_bytes = disk.fitted(config.segments.journal_segment_bytes)
+    return ReplicaSettings(
+        node=config.node.node_id,
+        name=config.node.name,
+        cluster=config.node.peer_cluster,
+        region=config.node.region,
+        directory=str(Path(config.node.data_directory) / "journal"),
+        base_directory=config.node.data_directory,
+        joining=config.node.joins,
+        witness=config.node.is_witness,
+        has_tables=config.node.has_all_tables,
+        has_gateway=config.node.runs_sql,
+        window_us=config.limits.conflict_window_seconds * 1_000_000,
+        transaction_bytes_max=config.limits.transaction_bytes_max,
+        staged_bytes_max=2 * config.limits.transaction_bytes_max,
+        raft_segment_bytes=segment_bytes,
+        event_segment_bytes=2 * segment_bytes,
+        events_compressed=config.segments.journal_compressed,
+        compact_bytes=2 * segment_bytes,
+        lagging_bytes_max=4 * disk.fitted(ReplicaSettings.lagging_bytes_max // 4),
+        heartbeat_seconds=config.consensus.heartbeat_ms / 1000,
+        election_seconds_min=config.consensus.election_ms / 1000,
+        election_seconds_max=2 * config.consensus.election_ms / 1000,
+        read_timeout_seconds=READ_SECONDS_MAX,
+        closed_seconds=config.consensus.closed_ms / 1000,
+        leader_preferred=config.consensus.leader_preferred,
+        fast_commit=config.consensus.fast_commit,
+        commit_lead_ms=config.consensus.commit_lead_ms,
+    )

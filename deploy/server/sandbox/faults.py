@@ -1,0 +1,316 @@
+"""Fault injection for one node: network delays, partitions, clock skew and disk faults, read from a file at run time.
+
+    {"delays_ms": {"n2": 6, "n3": 31}, "cut": ["n3"], "skew_us": 0, "disk_delay_ms": 0, "disk_full": false}
+
+`boreal cluster` uses this to simulate a WAN on one machine, without privileges and without changing production code: a
+`Network`, a `WallClock` and a `Disk` (`deploy.server.sandbox.faulty_disk`) replace the host's (`journal.environment`).
+
+**Delays** apply to both directions of every connection that this node opened. The value is the one-way delay, half a
+round trip. A connection between members carries messages in one direction only and is opened by the sender, so each
+direction between two nodes has the delay from the sender's file. A channel (`journal.remote.channel`) carries both
+directions, with the delay of the node that opened it. Opening a connection costs two round trips, as TCP and TLS would.
+
+**Cuts** behave like a lost link. Nothing reaches the peer, neither side is notified, and written data stays queued (TCP
+would retransmit it). After three seconds the connection is closed, as the kernel closes silent ones
+(`journal.environment`). New connections time out. A cut is also one-way: the peer's own file decides whether it can
+send to this node. A channel stalls in both directions, as a TCP connection does that gets no acknowledgments.
+
+The file is polled every 50 ms. Writers must replace it atomically, never edit it in place. If it cannot be read, the
+error is logged and the previous faults stay active.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import ssl
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import Meta
+
+from deploy.server.sandbox.timer import ExactTimer
+from journal.configuration import Peer
+from journal.environment import ConnectionHandler, Listening, Network
+from journal.runtime.host import SystemClock
+
+logger = logging.getLogger(__name__)
+
+POLL_SECONDS = 0.05
+CUT_SECONDS_MAX = 3.0
+"""A connection that stays cut for longer than this is closed."""
+_CHUNK_BYTES = 256 << 10
+_ROUND_TRIPS_TO_CONNECT = 2
+
+
+class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The contents of the faults file.
+
+    Attributes:
+        delays_ms: One-way delay to each peer, by name.
+        cut: Peers that this node cannot send to.
+        skew_us: How far this node's wall clock is ahead.
+        disk_delay_ms: Latency added to every fsync.
+        disk_full: Whether creating or growing a journal file fails.
+        added_ports: The peer port of each node that is not in the node's `members` setting, by name.
+    """
+
+    delays_ms: dict[str, float] = {}
+    cut: tuple[str, ...] = ()
+    skew_us: int = 0
+    disk_delay_ms: Annotated[float, Meta(ge=0, le=60_000)] = 0.0
+    disk_full: bool = False
+    added_ports: dict[str, int] = {}
+
+
+def read_faults(file: Path) -> FaultSettings:
+    """Read the faults file. A missing file means no faults.
+
+    Raises:
+        OSError, msgspec.MsgspecError: The file is unreadable or invalid.
+    """
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=FaultSettings)
+    except FileNotFoundError:
+        return FaultSettings()
+
+
+def write_faults(file: Path, faults: FaultSettings) -> None:
+    """Replace the faults file atomically, so that no reader sees a partial file."""
+    temporary = file.with_suffix(".new")
+    temporary.write_bytes(msgspec.json.encode(faults))
+    os.replace(temporary, file)
+
+
+class Faults:
+    """The active faults and the connections they apply to."""
+
+    def __init__(self, file: Path, peers: Iterable[Peer]) -> None:
+        self._file = file
+        self._names = {(peer.host, peer.port): peer.name for peer in peers}
+        self._seen: tuple[int, int] | None = None
+        self.links: set[_Link] = set()
+        self.settings = FaultSettings()
+        self.refresh()
+
+    def peer_at(self, host: str, port: int) -> str:
+        """Return the name of the peer at this address, or "" if it is not a known peer."""
+        added = (name for name, added_port in self.settings.added_ports.items() if added_port == port)
+        return self._names.get((host, port)) or next(added, "")
+
+    def delay_seconds(self, name: str) -> float:
+        """Return the one-way delay to a peer."""
+        return self.settings.delays_ms.get(name, 0.0) / 1000
+
+    def is_cut(self, name: str) -> bool:
+        """Check whether a simulated network partition prevents this node from sending to the peer."""
+        return name in self.settings.cut
+
+    async def run(self) -> None:
+        """Poll the faults file and update the links until canceled."""
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            self.refresh()
+            for link in list(self.links):
+                link.check()
+
+    def refresh(self) -> None:
+        """Read the file if it has changed."""
+        try:
+            found = self._file.stat()
+            seen: tuple[int, int] | None = (found.st_mtime_ns, found.st_ino)
+        except FileNotFoundError:
+            seen = None
+        if seen == self._seen:
+            return
+        self._seen = seen
+        try:
+            self.settings = read_faults(self._file)
+        except (OSError, msgspec.MsgspecError) as error:
+            logger.error("faults_file %s: %s; keeping the previous faults", self._file, error)
+        else:
+            fields = msgspec.structs.asdict(self.settings)
+            active = {name: value for name, value in fields.items() if value and name != "added_ports"}
+            logger.log(logging.WARNING if active else logging.INFO, "active faults: %s", active or "none")
+
+
+class SkewedClock(SystemClock):
+    """The host's clocks, with the configured skew added to the wall clock."""
+
+    def __init__(self, faults: Faults) -> None:
+        self._faults = faults
+
+    def wall_us(self) -> int:
+        """Return the skewed time in microseconds since the Unix epoch."""
+        return time.time_ns() // 1000 + self._faults.settings.skew_us  # hot path: avoids calling the base class
+
+
+class FaultyNetwork:
+    """A network that applies the configured delays and cuts to outgoing connections."""
+
+    def __init__(self, network: Network, faults: Faults) -> None:
+        self._network = network
+        self._faults = faults
+
+    async def listen(self, handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None) -> Listening:
+        """Listen without injecting faults. The connecting side applies them."""
+        return await self._network.listen(handler, host, port, tls)
+
+    async def connect(
+        self, host: str, port: int, tls: ssl.SSLContext | None
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect after the simulated handshake delay.
+
+        If the link is cut, raise TimeoutError after `CUT_SECONDS_MAX`, unless the caller times out first.
+        """
+        faults, name = self._faults, self._faults.peer_at(host, port)
+        await asyncio.sleep(2 * _ROUND_TRIPS_TO_CONNECT * faults.delay_seconds(name))
+        if faults.is_cut(name):
+            await asyncio.sleep(CUT_SECONDS_MAX)
+            raise TimeoutError(f"{name} does not answer (cut)")
+        reader, writer = await self._network.connect(host, port, tls)
+        link = _Link(faults, name, reader, writer)
+        return link.reader, asyncio.StreamWriter(link, writer.transport.get_protocol(), reader, link.loop)
+
+
+class _DelayLine:
+    """One direction of a link: passes chunks to `deliver` after the delay, and holds them while the link is cut."""
+
+    def __init__(self, faults: Faults, name: str, deliver: Callable[[bytes], None]) -> None:
+        self.byte_count = 0
+        self._faults = faults
+        self._name = name
+        self._deliver = deliver
+        self._chunks: deque[tuple[float, bytes]] = deque()
+        self._timer = ExactTimer(asyncio.get_running_loop(), self._on_timer)
+        self._is_set = False
+
+    def put(self, data: bytes) -> None:
+        """Deliver `data` after the chunks that are waiting, and not before the configured delay."""
+        settings, name = self._faults.settings, self._name
+        delay = settings.delays_ms.get(name, 0.0) / 1000
+        if not delay and not self._chunks and name not in settings.cut:
+            self._deliver(data)
+            return
+        self._chunks.append((time.monotonic() + delay, data))
+        self.byte_count += len(data)
+        self.resume()
+
+    def resume(self) -> None:
+        """Set the timer for the first waiting chunk."""
+        if self._chunks and not self._is_set:
+            self._is_set = True
+            self._timer.set(self._chunks[0][0])
+
+    def close(self) -> None:
+        """Drop the waiting chunks."""
+        self._timer.close()
+        self._chunks.clear()
+        self.byte_count = 0
+
+    def _on_timer(self) -> None:
+        self._is_set = False
+        if self._faults.is_cut(self._name):
+            return
+        now = time.monotonic()
+        while self._chunks and self._chunks[0][0] <= now:
+            _, data = self._chunks.popleft()
+            self.byte_count -= len(data)
+            self._deliver(data)
+        self.resume()
+
+
+class _Link(asyncio.Transport):
+    """Transport of an outgoing connection that delays data in both directions. Incoming data goes to `reader`."""
+
+    def __init__(self, faults: Faults, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        super().__init__()
+        self.loop = asyncio.get_running_loop()
+        self.reader = asyncio.StreamReader()
+        self._faults = faults
+        self._name = name
+        self._inner_reader = reader
+        self._inner_writer = writer  # keep a reference: a garbage-collected writer closes its transport
+        self._inner = writer.transport
+        self._outbound = _DelayLine(faults, name, self._send)
+        self._inbound = _DelayLine(faults, name, self._receive)
+        self._cut_since = 0.0
+        self._closing = False
+        self._pump = self.loop.create_task(self._read())
+        faults.links.add(self)
+
+    # ---- transport interface used by StreamWriter --------------------------------------------------------------------
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """Send `data` after the configured delay."""
+        if not self._closing:
+            self._outbound.put(bytes(data))
+
+    def get_write_buffer_size(self) -> int:
+        """Return the number of bytes not yet sent, including delayed ones."""
+        return self._outbound.byte_count + self._inner.get_write_buffer_size()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        """Return information about the underlying transport."""
+        return self._inner.get_extra_info(name, default)
+
+    def is_closing(self) -> bool:
+        """Check whether this link or the underlying transport is closing."""
+        return self._closing or self._inner.is_closing()
+
+    def can_write_eof(self) -> bool:
+        """Return False: connections between members are never half-closed."""
+        return False
+
+    def abort(self) -> None:
+        """Close the link, exactly like `close`."""
+        self.close()
+
+    def close(self) -> None:
+        """Close the link and drop the data in flight, as a real network would."""
+        if self._closing:
+            return
+        self._closing = True
+        self._faults.links.discard(self)
+        self._pump.cancel()
+        self._outbound.close()
+        self._inbound.close()
+        self._inner.close()
+
+    # ---- delivery ----------------------------------------------------------------------------------------------------
+
+    def check(self) -> None:
+        """Apply the current faults: resume sending after a cut ends, or close a link that was cut for too long."""
+        if not self._faults.is_cut(self._name):
+            self._cut_since = 0.0
+            self._outbound.resume()
+            self._inbound.resume()
+        elif not self._cut_since:
+            self._cut_since = self.loop.time()
+        elif self.loop.time() - self._cut_since > CUT_SECONDS_MAX:
+            self.reader.set_exception(TimeoutError(f"{self._name} does not answer (cut)"))
+            self.close()
+
+    async def _read(self) -> None:
+        try:
+            while data := await self._inner_reader.read(_CHUNK_BYTES):
+                self._inbound.put(data)
+        except OSError as error:
+            self.reader.set_exception(error)
+            return
+        self._inbound.put(b"")
+
+    def _send(self, data: bytes) -> None:
+        if not self._inner.is_closing():
+            self._inner.write(data)
+
+    def _receive(self, data: bytes) -> None:
+        if data:
+            self.reader.feed_data(data)
+        else:
+            self.reader.feed_eof()

@@ -1,0 +1,1 @@
+"""The programs that users run: the `boreal` command, the importer, the MCP server and the installed package."""

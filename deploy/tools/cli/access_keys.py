@@ -1,0 +1,186 @@
+"""The `boreal access-key` commands. They change the file of keys directly, so they need no running node or service."""
+
+from __future__ import annotations
+
+import json
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from deploy.tools.cli.errors import CommandError
+from deploy.tools.cli.options import directory_option, file_option, option
+
+if TYPE_CHECKING:
+    from frontend.wire.auth.access_keys import AccessKey, AccessKeys
+
+_data = directory_option(
+    "--data", type=click.Path(path_type=Path, file_okay=False), help="Data directory of a node or of `boreal serve`."
+)
+_file = file_option(
+    "--file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="The node's access_keys_file, if that is set. Overrides --data.",
+)
+_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+
+
+@click.group("access-key")
+def access_key() -> None:
+    """Manage the access keys that sign IAM tokens and API requests.
+
+    Changes take effect immediately. The node or service need not be running.
+
+    Without --data, the commands use the directory whose dsql.env has been sourced, or else the one of ./boreal-data and
+    ./boreal-service that exists.
+    """
+
+
+@access_key.command()
+@click.argument("name")
+@_data
+@_file
+@option("--account", default="000000000000", metavar="DIGITS", help="The user's account.")
+@option(
+    "--action",
+    "actions",
+    multiple=True,
+    default=["dsql:*"],
+    metavar="PATTERN",
+    help="An action that the key may perform, such as dsql:DbConnect. Can be repeated.",
+)
+@click.option(
+    "--import",
+    "imports",
+    is_flag=True,
+    help="Take the ID and the secret from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead of generating them.",
+)
+@click.option("--env", "as_exports", is_flag=True, help="Print `export` commands for a shell.")
+@_json
+def create(
+    name: str,
+    data: Path | None,
+    file: Path | None,
+    account: str,
+    actions: tuple[str, ...],
+    imports: bool,
+    as_exports: bool,
+    as_json: bool,
+) -> None:
+    """Create an access key and print its secret, which no other command shows.
+
+    The key's principal is arn:aws:iam::ACCOUNT:user/NAME, or arn:aws:iam::ACCOUNT:role/ROLE if NAME is role/ROLE.
+    """
+    from deploy.server.client_environment import exports, key_variables
+
+    if as_exports and as_json:
+        raise click.UsageError("--env and --json cannot be combined")
+    key_id, secret = key_from_environment() if imports else (None, None)
+    if imports and file is None:  # this precedes the first start
+        (data or _default_directory()).mkdir(0o700, parents=True, exist_ok=True)
+    keys = _open(data, file)
+    key = keys.create(name, account=account, actions=actions, key_id=key_id, secret=secret)
+    click.echo(f"the key is in {keys.path}", err=True)
+    # The caller already has an imported secret, and the output may be the log of a CI job.
+    fields = _fields(key) if imports else {**_fields(key), "secret": key.secret}
+    if as_exports:
+        click.echo(exports(key_variables(key)), nl=False)
+    elif as_json:
+        click.echo(json.dumps(fields))
+    else:
+        click.echo(
+            "\n".join(f"{field:10} {fields[field]}" for field in ("principal", "id", "secret") if field in fields)
+        )
+    _publish(keys)
+
+
+@access_key.command("list")
+@_data
+@_file
+@_json
+def list_keys(data: Path | None, file: Path | None, as_json: bool) -> None:
+    """List the access keys, without their secrets."""
+    from deploy.server.text_tables import show, table
+
+    keys = _open(data, file).all()
+    if as_json:
+        click.echo(json.dumps([_fields(key) for key in keys]))
+        return
+    listing = table("ID", "principal", "actions", "created", "revoked")
+    for key in keys:
+        listing.add_row(key.id, key.principal, ", ".join(key.actions), _time(key.created_at), _time(key.revoked_at))
+    show(listing)
+
+
+@access_key.command()
+@click.argument("key_id", metavar="ID")
+@_data
+@_file
+@_json
+def revoke(key_id: str, data: Path | None, file: Path | None, as_json: bool) -> None:
+    """Revoke an access key.
+
+    Its tokens and requests are refused from now on, and change streams that it opened end. Other sessions stay open.
+    """
+    keys = _open(data, file)
+    key = keys.revoke(key_id)
+    _publish(keys)
+    click.echo(json.dumps(_fields(key)) if as_json else f"revoked {key.id} of {key.principal}")
+
+
+def _publish(keys: AccessKeys) -> None:
+    """On a host of a fleet, wait until the other hosts have the change. Raise CommandError if they cannot get it."""
+    from deploy.control.service.settings import FLEET_KEY_NAME
+
+    if (keys.path.parent / FLEET_KEY_NAME).exists():
+        from deploy.control.fleet.commands import PUBLISH, ask
+        from deploy.control.fleet.links import Unavailable
+
+        try:
+            behind = ask(keys.path.parent, PUBLISH, True)
+        except Unavailable as error:
+            hint = "The other hosts get it when this one reaches the system cluster. If it is urgent, repeat it there."
+            raise CommandError(f"only this host has the change so far: {error}", hint) from error
+        if behind:
+            click.echo(f"warning: these hosts do not have the change yet: {', '.join(behind)}", err=True)
+
+
+def key_from_environment() -> tuple[str, str]:
+    """Return the access key ID and the secret in AWS's environment variables. Raise CommandError if one is not set."""
+    key_id, secret = os.environ.get("AWS_ACCESS_KEY_ID"), os.environ.get("AWS_SECRET_ACCESS_KEY")
+    if not (key_id and secret):
+        raise CommandError(
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set",
+            "Export them, for example by sourcing dsql.env from the data directory.",
+        )
+    return key_id, secret
+
+
+def _default_directory() -> Path:
+    ca_file = Path(os.environ.get("PGSSLROOTCERT", ""))
+    if ca_file.match("tls/ca.pem") and (ca_file.parents[1] / "dsql.env").exists():
+        return ca_file.parents[1]
+    node, service = Path("boreal-data"), Path("boreal-service")
+    if node.is_dir() if service.is_dir() else os.environ.get("AWS_ENDPOINT_URL_DSQL"):
+        raise CommandError("it is not clear which node or service is meant", "Name its directory with --data.")
+    return service if service.is_dir() else node
+
+
+def _open(data: Path | None, file: Path | None) -> AccessKeys:
+    from frontend.wire.auth.access_keys import FILE_NAME, AccessKeys
+
+    path = file or (data or _default_directory()) / FILE_NAME
+    if not path.parent.is_dir():
+        raise CommandError(f"there is no directory {path.parent}", "Name the data directory with --data.")
+    return AccessKeys(path)
+
+
+def _fields(key: AccessKey) -> dict[str, object]:
+    times = {"created_at": _time(key.created_at), "revoked_at": _time(key.revoked_at)}
+    return {"id": key.id, "principal": key.principal, "actions": key.actions, **times}
+
+
+def _time(seconds: float | None) -> str | None:
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC).isoformat()

@@ -1,0 +1,431 @@
+"""The `boreal backup` and `boreal restore` commands."""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+import sdnotify
+
+from deploy.server import config as configuration
+from deploy.server import logs
+from deploy.server.admin.api import keep_awake
+from deploy.server.backup.status_file import (
+    DAY_SECONDS,
+    WRITTEN_SECONDS_MIN,
+    key_warning,
+    recorded_address,
+    write_record,
+)
+from deploy.server.confinement import lend_to_account
+from deploy.tools.cli.errors import CommandError, NumberRange, exit_on_sigterm, explain
+from deploy.tools.cli.options import become_account, file_option, json_option, option, seconds_option
+from journal.errors import BorealError
+
+if TYPE_CHECKING:
+    from deploy.server.backup.create import BackupWriter
+    from deploy.server.backup.encryption import EncryptingTarget
+    from deploy.server.backup.listing import Listing
+
+logger = logging.getLogger(__name__)
+
+TAKE = "take"
+BASE_SECONDS_MIN = 600.0
+"""Minimum interval between two attempts to take a base snapshot."""
+
+
+class DefaultCommandGroup(click.Group):
+    """A command group that treats `boreal backup TARGET` as `boreal backup take TARGET`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Insert the default subcommand if none is given."""
+        if args and args[0] not in self.commands and args[0] not in self.get_help_option_names(ctx):
+            args = [TAKE, *args]
+        return super().parse_args(ctx, args)
+
+
+_target = click.argument("address", metavar="TARGET")
+_data = option(
+    "--data",
+    "data_directory",
+    default="./boreal-data",
+    metavar="DIR",
+    help="Data directory of the node.",
+    callback=None,
+)
+key_option = file_option(
+    "--key",
+    help="Secret key for an encrypted backup: a file from `boreal backup key` or age-keygen, or an SSH private key.",
+)
+restore_point_option = click.option(
+    "--at",
+    default="",
+    metavar="TIME|POSITION",
+    help="Restore up to this time (such as 2026-01-31T12:00:00Z) or journal position [default: the end of the backup].",
+)
+
+
+def open_backup(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> EncryptingTarget:
+    """Open a backup target, with the public keys for writing and the secret key's file for reading."""
+    from deploy.server.backup.encryption import EncryptingTarget, read_identities
+    from deploy.server.backup.target import open_target
+
+    return EncryptingTarget(open_target(address), recipients, read_identities(key))
+
+
+@contextmanager
+def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
+    """Yield a progress callback that draws progress bars if standard error is a terminal."""
+    from rich.console import Console
+    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
+
+    columns = (
+        TextColumn("{task.description:7}"),
+        BarColumn(),
+        DownloadColumn(),
+        TransferSpeedColumn(),
+        TimeRemainingColumn(),
+    )
+    console = Console(stderr=True)
+    with Progress(*columns, console=console, disable=not console.is_terminal) as shown:
+        tasks = {}
+
+        def report(what: str, done: int, total: int) -> None:
+            if what not in tasks:
+                tasks[what] = shown.add_task(what)
+            shown.update(tasks[what], completed=done, total=total)
+
+        yield report
+
+
+@click.group(cls=DefaultCommandGroup)
+def backup() -> None:
+    """Back up a node's journal: `boreal backup TARGET`.
+
+    TARGET is a directory or a bucket URL such as s3://bucket/folder. Bucket credentials and settings come from the
+    provider's standard environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.
+    """
+
+
+@backup.command(TAKE)
+@_target
+@_data
+@click.option("--follow", is_flag=True, help="Back up continuously until stopped by SIGTERM or Ctrl-C.")
+@seconds_option(
+    "--every",
+    "seconds",
+    type=NumberRange(0.1, 3600),
+    default=5.0,
+    help="With --follow: interval between writes. Commits from the last interval may be lost if all hosts are lost.",
+)
+@click.option(
+    "--base",
+    "wants_base",
+    is_flag=True,
+    help="Also take a base snapshot of the tables, even if none is due. This makes restores faster.",
+)
+@click.option(
+    "--encrypt-to",
+    "recipients",
+    multiple=True,
+    metavar="KEY",
+    help=(
+        "Encrypt to this age (age1…) or SSH public key; may be repeated. Any one of the secret keys can restore. The "
+        "target remembers the public keys for later runs."
+    ),
+)
+def take(
+    address: str, data_directory: str, follow: bool, seconds: float, wants_base: bool, recipients: tuple[str, ...]
+) -> None:
+    """Write a node's new journal events to TARGET. The node keeps running and is not affected."""
+    from deploy.server.backup.create import BackupWriter
+    from deploy.server.backup.listing import exact_time
+    from deploy.server.keys.directory import unlock_for_command
+
+    reachable = lend_to_account(address, Path(data_directory))
+    become_account(data_directory)
+    _refuse_local_cluster(Path(data_directory))
+    logs.configure()
+    with exit_on_sigterm(), keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
+        unlock_for_command(Path(data_directory))
+        taker = BackupWriter(open_backup(reachable, recipients), Path(data_directory))
+        count = taker.advance_to_now()
+        if wants_base or taker.base_is_due:
+            _take_base(taker, taker.advance)
+            count += taker.advance_to_now()
+    record = _recorder(taker, Path(data_directory), address, seconds if follow else DAY_SECONDS)
+    record()
+    newest = taker.newest
+    if newest is None:
+        click.echo("the journal holds no events yet")
+    else:
+        click.echo(f"{count} events written; the backup ends at position {newest.last}, {exact_time(newest.commit_ts)}")
+    if not taker.is_restorable:
+        logger.error("the newest events cannot be restored until a base snapshot has been taken")
+    if follow:
+        _follow(taker, seconds, record)
+
+
+def _refuse_local_cluster(directory: Path) -> None:
+    if (directory / "cluster.json").exists() and not (directory / "data").is_dir():  # `boreal serve` has both
+        from deploy.server.sandbox.local_cluster import LocalCluster
+
+        cluster = LocalCluster.open(directory)
+        name = next(each.name for each in cluster.nodes if each.is_member and not each.witness)
+        raise CommandError(
+            f"{directory} holds a local cluster", f"Name the directory of one member: --data {cluster.data(name)}"
+        )
+
+
+def _recorder(taker: BackupWriter, directory: Path, address: str, again_seconds: float) -> Callable[[], None]:
+    """Return a function that records the backup in the node's status file, and warns once of each other KMS key."""
+    from deploy.server.keys.directory import kms_key_of
+
+    warned = ""
+
+    def record() -> None:
+        nonlocal warned
+        warning = key_warning(recorded_address(address), taker.kms_keys, kms_key_of(directory))
+        if warning not in ("", warned):
+            logger.warning("%s", warning)
+        warned = warning
+        if not taker.is_restorable:
+            return  # it lacks a base snapshot, so the node must report it as overdue
+        try:
+            write_record(directory, address, again_seconds, taker.kms_keys)
+        except OSError as error:  # the backup itself is valid
+            logger.warning("could not record the backup in the node's data directory: %s", explain(error))
+
+    return record
+
+
+def _take_base(taker: BackupWriter, between: Callable[[], object] = lambda: None) -> None:
+    """Take a base snapshot, and log a failure instead of raising it.
+
+    The events are of use to an earlier base snapshot, or to a later one, so the backup continues.
+    """
+    try:
+        base = taker.take_base(between)
+    except (BorealError, OSError) as error:
+        logger.error("could not take a base snapshot: %s", explain(error))
+    else:
+        logger.info("took a base snapshot at position %d, %d bytes", base.position, base.byte_count)
+
+
+def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> None:
+    """Back up new events every `seconds` until SIGTERM or SIGINT arrives, and then once more.
+
+    Errors from the target or the node may be transient and are retried, except for a mismatch of history or encryption
+    keys, and in the last round. Base snapshots are slow, so they run in a daemon thread that does not delay the events
+    and ends with the process.
+    """
+    from deploy.server.backup.target import BackupError, OtherHistory, OtherRecipients
+
+    stopped = threading.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: stopped.set())
+    sdnotify.SystemdNotifier().notify("READY=1")
+    base = threading.Thread()
+    base_at = time.monotonic()
+    is_last = is_failing = False
+    noted_at = time.monotonic()
+    while not is_last:
+        is_last = stopped.wait(seconds)
+        try:
+            if is_last:  # The node may have acknowledged commits that are not in its event log yet.
+                taker.advance_to_now()
+            else:
+                taker.advance()
+            if taker.base_is_due and not base.is_alive() and time.monotonic() > base_at:
+                base = threading.Thread(target=_take_base, args=(taker,), daemon=True)
+                base.start()
+                base_at = time.monotonic() + BASE_SECONDS_MIN
+        except (OtherHistory, OtherRecipients):
+            raise
+        except (BackupError, OSError) as error:
+            if is_last:
+                raise
+            if not is_failing:
+                logger.error("the backup is falling behind: %s", explain(error))
+            is_failing = True
+        else:
+            if is_failing:
+                logger.info("the backup is up to date again")
+            is_failing = False
+            if time.monotonic() - noted_at >= WRITTEN_SECONDS_MIN:
+                note()
+                noted_at = time.monotonic()
+
+
+@backup.command("list")
+@_target
+@json_option
+def list_backup(address: str, as_json: bool) -> None:
+    """Show the time ranges that can be restored."""
+    from deploy.server.backup.listing import exact_time
+    from deploy.server.backup.prune import encryption_state, read_backup, spans
+
+    listing = read_backup(target := open_backup(address))
+    found = spans(listing)
+    byte_count = sum([segment.byte_count for segment in listing.segments] + [base.byte_count for base in listing.bases])
+    if as_json:
+        report = {
+            "spans": [span._asdict() for span in found],
+            "bases": [{"position": base.position, "commit_ts": base.commit_ts} for base in listing.bases],
+            "pieces": len(listing.segments),
+            "bytes": byte_count,
+            "unencrypted": encryption_state(listing)[1],
+        }
+        click.echo(json.dumps(report))
+        return
+    if not found:
+        click.echo("nothing can be restored")
+    for span in found:
+        since = exact_time(span.since_us) if span.since_us else "the first transaction"
+        click.echo(f"restorable from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})")
+    for base in listing.bases:
+        kind = "base snapshot by range" if base.is_by_range else "base snapshot"
+        click.echo(f"{kind} at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
+    click.echo(f"{len(listing.segments)} journal segments, {byte_count} bytes in total")
+    _show_encryption(listing)
+    for uri in target.kms_keys():
+        click.echo(f"a restore needs the KMS key {uri}")
+
+
+def _show_encryption(listing: Listing) -> None:
+    from deploy.server.backup.prune import encryption_state
+
+    encrypted_count, plain_count = encryption_state(listing)
+    if encrypted_count and plain_count:
+        click.echo(
+            f"warning: {plain_count} of {encrypted_count + plain_count} segments and base snapshots are not "
+            "encrypted: start a new target and delete this one"
+        )
+    else:
+        click.echo("encrypted" if encrypted_count else "not encrypted")
+
+
+@backup.command("verify")
+@_target
+@key_option
+def verify_backup(address: str, key: Path | None) -> None:
+    """Read the entire backup and verify its integrity.
+
+    If an object is damaged, the command names the first one and exits with status 1.
+    """
+    from deploy.server.backup.prune import verify
+
+    with progress_bars() as progress:
+        listing = verify(open_backup(address, key=key).with_kms_keys(), progress)
+    click.echo(f"verified: {len(listing.segments)} journal segments, {len(listing.bases)} base snapshots")
+    _show_encryption(listing)
+
+
+@backup.command("expire")
+@_target
+@click.option(
+    "--keep",
+    "days",
+    type=NumberRange(0, 36_500),
+    required=True,
+    metavar="DAYS",
+    help="Retention period: the number of days that must remain restorable.",
+)
+def expire_backup(address: str, days: float) -> None:
+    """Delete backup data older than the retention period.
+
+    The newest base snapshot from before the retention period is kept, along with everything after it.
+    """
+    from deploy.server.backup.prune import expire
+
+    bases, segments = expire(open_backup(address), round((time.time() - days * 86_400) * 1e6))
+    click.echo(f"removed: {len(segments)} journal segments, {len(bases)} base snapshots")
+
+
+@backup.command("key")
+@click.argument("file", type=click.Path(path_type=Path))
+def key(file: Path) -> None:
+    """Generate a key pair for encrypted backups.
+
+    The secret key is written to FILE and the public key is printed. Store FILE away from the nodes. Without it, the
+    backup cannot be restored.
+    """
+    from deploy.server.backup.encryption import make_key
+
+    click.echo(make_key(file))
+
+
+@click.command()
+@_target
+@restore_point_option
+@click.option("--data", "data_directory", metavar="DIR", help="A new data directory [default: ./boreal-data].")
+@file_option("--config", "config_file", help="The node's TOML configuration file.")
+@click.option(
+    "--recent",
+    is_flag=True,
+    help="Skip older history: start the journal at the newest base snapshot before the restore point.",
+)
+@click.option(
+    "--storage-nodes",
+    default="",
+    metavar="NAME,…",
+    help="For members without tables: the new storage nodes that share the ranges. Give the same list on every host.",
+)
+@click.option("--kms-key", metavar="URI", help="Encrypt the new data directory with this key.")
+@key_option
+def restore(
+    address: str,
+    at: str,
+    data_directory: str | None,
+    config_file: Path | None,
+    recent: bool,
+    storage_nodes: str,
+    kms_key: str | None,
+    key: Path | None,
+) -> None:
+    """Restore a backup into a new data directory. Start a node on that directory afterward.
+
+    To restore a cluster, run this command with the same --at on every host. The restored cluster needs a new
+    `generation` setting.
+    """
+    from deploy.server.backup.encryption import KEYS
+    from deploy.server.backup.listing import exact_time
+    from deploy.server.backup.planning import RestorePoint, parse_restore_point
+    from deploy.server.backup.restore import restore as restore_from
+
+    restore_point = parse_restore_point(at) if at else RestorePoint()
+    config = configuration.load(config_file, os.environ, {"data_directory": data_directory, "kms_key": kms_key})
+    os.umask(0o077)
+    with progress_bars() as progress:
+        names = {name.strip() for name in storage_nodes.split(",")} - {""}
+        target = open_backup(address, key=key).with_kms_keys()
+        restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress, storage_nodes=names)
+    if target.items(KEYS) and not config.encryption.kms_key:
+        click.echo("warning: a KMS key protects the backup, but the restored node has no kms_key", err=True)
+    if not config.node.is_member:
+        if restored.range_count:
+            what = f"{restored.range_count} ranges at position {restored.position}, {exact_time(restored.commit_ts)}"
+        else:
+            what = "no ranges; the node gets its share when the cluster runs"
+        click.echo(f"restored into {config.node.data_directory}: {what}")
+        return
+    if config.node.is_witness:  # a witness needs only the end of the journal, which may contain no events
+        positions = f"a witness at position {restored.position}"
+    elif restored.first > restored.position:
+        positions = f"the tables at position {restored.position}"
+    else:
+        positions = f"positions {restored.first} to {restored.position}"
+    click.echo(
+        f"restored into {config.node.data_directory}: {positions}, {exact_time(restored.commit_ts)}; "
+        f"the hash chain ends in {restored.hash[:16]}…"
+    )
+    click.echo(f"timeline {restored.timeline} starts here: replication slots are lost, and webhooks are paused")

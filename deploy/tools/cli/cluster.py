@@ -1,0 +1,783 @@
+"""The `boreal cert`, `token`, `member` and `cluster` commands: credentials, membership and local clusters.
+
+Each command imports its implementation when it runs, so that `boreal status` does not load cryptography and aiohttp.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+import msgspec
+from click.core import ParameterSource
+
+from deploy.server.admin.api import DrainOrder, LeaderOrder, MemberOrder, fetch_node_state, send_admin_request
+from deploy.server.data_directory import holder, lock
+from deploy.tools.cli.access_keys import key_from_environment
+from deploy.tools.cli.discovery import (
+    CLUSTER_DIRECTORY,
+    NODE_DIRECTORY,
+    admin_directory,
+    data_option,
+    program,
+    running_directory,
+    sql_command,
+)
+from deploy.tools.cli.errors import CommandError, NumberRange
+from deploy.tools.cli.options import directory_option, file_option, option, seconds_option
+
+if TYPE_CHECKING:
+    from rich.table import Table
+
+    from deploy.server.monitoring.status import NodeStatus
+    from deploy.server.sandbox.local_cluster import LocalCluster
+    from storage.ranges.reports import Overview
+
+BASE_PORT_DEFAULT = 5440
+DAYS_MAX = 36_500
+
+
+# ── certificates ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@click.group()
+def cert() -> None:
+    """Create certificates and token signing keys.
+
+    Certificates authenticate cluster members to each other, and clients to the cluster.
+    """
+
+
+@cert.command("ca")
+@directory_option("--out", required=True, help="Output directory for ca.pem and ca.key.")
+@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: ten years].")
+def cert_ca(out: Path, days: int | None) -> None:
+    """Create a certificate authority (CA).
+
+    Keep ca.key off the nodes: anyone who has it can issue member certificates.
+    """
+    from deploy.server.certificates import AUTHORITY_DAYS, make_authority
+
+    make_authority(out, days=days or AUTHORITY_DAYS)
+    click.echo(f"written: {out}/ca.pem, {out}/ca.key")
+
+
+@cert.command("node")
+@click.argument("name")
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    required=True,
+    metavar="ADDRESS",
+    help="Address at which other members connect to the node; may be repeated.",
+)
+@directory_option("--ca", required=True, help="Directory of the CA.")
+@directory_option("--out", required=True, help="Output directory.")
+@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 825].")
+def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int | None) -> None:
+    """Create a certificate for node NAME.
+
+    Writes NAME.pem, NAME.key and a copy of ca.pem.
+    """
+    from deploy.server.certificates import NODE_DAYS, make_node
+
+    make_node(name, hosts, ca, out, days=days or NODE_DAYS)
+    click.echo(f"written: {out}/{name}.pem, {out}/{name}.key, {out}/ca.pem")
+
+
+@cert.command("client")
+@click.argument("role")
+@directory_option("--ca", required=True, help="Directory of the CA for client certificates.")
+@directory_option("--out", required=True, help="Output directory.")
+@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 365].")
+def cert_client(role: str, ca: Path, out: Path, days: int | None) -> None:
+    """Create a client certificate for logging in as ROLE.
+
+    Writes ROLE.pem, ROLE.key and a copy of ca.pem. The certificate cannot be used as a member certificate.
+    """
+    from deploy.server.certificates import CLIENT_DAYS, make_client
+
+    make_client(role, ca, out, days=days or CLIENT_DAYS)
+    click.echo(f"written: {out}/{role}.pem, {out}/{role}.key, {out}/ca.pem")
+
+
+@cert.command("token-key")
+@directory_option("--out", required=True, help="Output directory.")
+def cert_token_key(out: Path) -> None:
+    """Create a key pair for signing login tokens.
+
+    Writes token.key, for `boreal token`, and token.pem, for the nodes' token_keys_file setting.
+    """
+    from deploy.server.certificates import TOKEN_KEY, TOKEN_PUBLIC_KEY, make_token_key
+
+    make_token_key(out)
+    click.echo(f"written: {out}/{TOKEN_PUBLIC_KEY}, {out}/{TOKEN_KEY}")
+
+
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
+
+
+def _parse_lifetime_seconds(text: str) -> int:
+    """Parse a token lifetime such as 30s, 15m, 8h or 7d into seconds."""
+    number, unit = text[:-1], text[-1:]
+    if not (number.isdecimal() and number.isascii() and unit in _SECONDS and int(number)):
+        raise click.BadParameter(f"{text!r}: write 30s, 15m, 8h or 7d")
+    return int(number) * _SECONDS[unit]
+
+
+@click.command()
+@click.option("--role", required=True, metavar="NAME", help="Role that the token authenticates.")
+@option(
+    "--expires",
+    "seconds",
+    type=_parse_lifetime_seconds,
+    default="15m",
+    metavar="TIME",
+    help="Lifetime of the token, at most 7d.",
+)
+@file_option("--key", default="token.key", help="Signing key, from `boreal cert token-key`.")
+@option(
+    "--cluster",
+    default="boreal",
+    metavar="NAME",
+    help="Cluster in which the token is valid (the nodes' `cluster` setting).",
+)
+@click.option(
+    "--iam",
+    is_flag=True,
+    help="Make an IAM token, signed with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead of --key.",
+)
+@click.option(
+    "--endpoint", envvar="PGHOST", metavar="HOST", help="With --iam: the cluster's host name [default: $PGHOST]."
+)
+@click.option(
+    "--region",
+    envvar=["AWS_REGION", "AWS_DEFAULT_REGION"],
+    default="us-east-1",
+    metavar="NAME",
+    help="With --iam: the cluster's region [default: $AWS_REGION, or us-east-1].",
+)
+def token(role: str, seconds: int, key: Path, cluster: str, iam: bool, endpoint: str | None, region: str) -> None:
+    """Print a short-lived login token for a role.
+
+    Use the token as the password on connections for which hba_file specifies the `token` method. With --iam, it is
+    a token for the `iam` method and the dsql profiles, like that of `aws dsql generate-db-connect-auth-token`.
+    """
+    from deploy.server.certificates import load_token_key
+    from frontend.wire.auth.tokens import LIFE_SECONDS_MAX, sign
+
+    if seconds > LIFE_SECONDS_MAX:
+        raise click.BadParameter(
+            f"a token is valid for at most {LIFE_SECONDS_MAX // 86_400} days", param_hint="--expires"
+        )
+    for name in ("key", "cluster") if iam else ("endpoint", "region"):
+        if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"--{name} {'cannot be combined with' if iam else 'requires'} --iam")
+    if not iam:
+        if os.environ.get("AWS_ACCESS_KEY_ID") and not key.exists():
+            raise CommandError(f"there is no signing key {key}", "To sign with AWS_ACCESS_KEY_ID instead, add --iam.")
+        click.echo(sign(load_token_key(key), role, cluster, seconds))
+        return
+    from frontend.wire.auth.iam import action_for
+    from frontend.wire.auth.sigv4 import create_token
+
+    if not endpoint:
+        raise click.UsageError("--iam requires --endpoint or PGHOST")
+    click.echo(create_token(*key_from_environment(), region, endpoint, action_for(role), seconds))
+
+
+# ── members ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_node_data = directory_option("--data", default="./boreal-data", help="Data directory of the leader, on this host.")
+
+
+@click.group()
+def member() -> None:
+    """Change cluster membership and leadership.
+
+    Run these commands on the leader's host. Any other node responds with the name of the leader.
+    """
+
+
+@member.command("add")
+@click.argument("name")
+@click.option("--host", required=True, metavar="ADDRESS", help="Address at which the node listens for other members.")
+@click.option("--port", type=click.IntRange(1, 65535), required=True, metavar="N", help="The node's peer_port.")
+@click.option("--witness", is_flag=True, help="Add the node as a witness (journal role only).")
+@_node_data
+def member_add(name: str, host: str, port: int, witness: bool, data: Path) -> None:
+    """Add node NAME as a non-voting member.
+
+    When started on an empty data directory, the node gets all data from the other members.
+    """
+    send_admin_request(data, MemberOrder("add", name, host, port, witness))
+    click.echo(f"{name} was added as a non-voting member")
+
+
+@member.command("promote")
+@click.argument("name")
+@_node_data
+def member_promote(name: str, data: Path) -> None:
+    """Make member NAME a voter once it has caught up."""
+    send_admin_request(data, MemberOrder("promote", name))
+    click.echo(f"{name} is now a voting member")
+
+
+@member.command("remove")
+@click.argument("name")
+@_node_data
+def member_remove(name: str, data: Path) -> None:
+    """Remove member NAME from the cluster.
+
+    The removed node stops. A member that has lost its disk must be removed before it is added again.
+    """
+    send_admin_request(data, MemberOrder("remove", name))
+    click.echo(f"{name} was removed from the cluster")
+
+
+@member.command("lead")
+@click.argument("name", required=False, default="", metavar="[NAME]")
+@_node_data
+def member_lead(name: str, data: Path) -> None:
+    """Transfer leadership to NAME, or to the most suitable member."""
+    send_admin_request(data, LeaderOrder(name))
+    click.echo(f"{name or 'another member'} is now the leader")
+
+
+@member.command("recover")
+@file_option("--config", "config_file", required=True, help="The member's configuration, with a new `generation`.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def member_recover(config_file: Path, yes: bool) -> None:
+    """Make a stopped member the only voter of a new cluster, after the majority has been lost for good.
+
+    Transactions that had not reached this member are lost. A witness only completes its journal, which you can then
+    back up and restore. See docs/guides/lost-cluster.md.
+    """
+    from deploy.server.config import load
+    from deploy.server.node.recovery import recover_member
+
+    config = load(config_file, os.environ, {})
+
+    def confirm(description: str) -> None:
+        click.echo(description)
+        if not yes:
+            click.confirm("Later transactions are lost, even if they were acknowledged. Continue?", abort=True)
+
+    recover_member(config, confirm)
+    if config.node.is_witness:
+        click.echo("the journal is complete: take a backup of this directory, and restore that")
+    else:
+        click.echo(f"{config.node.name} is the only voter of {config.node.peer_cluster}: start it, and add the others")
+
+
+@click.group()
+def storage() -> None:
+    """Manage storage nodes. `boreal status` lists them.
+
+    A new storage node needs no command: it registers when it starts, and ranges then move to it.
+    """
+
+
+@storage.command("drain")
+@click.argument("name")
+@click.option("--cancel", is_flag=True, help="Stop draining, so that the node gets replicas again.")
+@option("--wait/--no-wait", default=True, help="Wait until the node has no replicas.")
+@directory_option(
+    "--data",
+    help="Directory of a local cluster, or of a member on this host that is not a witness [default: ./boreal-data or "
+    "./boreal-cluster, whichever is running].",
+)
+def storage_drain(name: str, cancel: bool, wait: bool, data: Path | None) -> None:
+    """Move all replicas off storage node NAME.
+
+    The node can then be stopped for good, and is removed from the list `replica_lost_seconds` later. Draining continues
+    if this command is interrupted. The last copy of a range is never removed, so the command goes on waiting while that
+    is on an unreachable node, or while no other node has room.
+    """
+    from deploy.server.debug.node_state import Picture
+
+    directory = admin_directory(data or running_directory() or NODE_DIRECTORY)
+
+    def fetch_overview() -> Overview | None:
+        return msgspec.json.decode(fetch_node_state(directory), type=Picture).status.storage
+
+    send_admin_request(directory, DrainOrder(name, not cancel))
+    if not cancel and (overview := fetch_overview()) is not None and (warning := drain_warning(overview, name)):
+        click.echo(f"warning: {warning}. Add a storage node there, or undo the drain with --cancel.", err=True)
+    if cancel or not wait:
+        click.echo(f"{name} is {'no longer ' if cancel else ''}being drained")
+        return
+    shown = None
+    while shown != 0:
+        overview = fetch_overview()
+        left = sum(node.replicas for node in overview.nodes if node.name == name) if overview is not None else 0
+        if left != shown:
+            click.echo(f"replicas left on {name}: {left}" if left else f"{name} has no replicas and can be stopped")
+        shown = left
+        time.sleep(0.5 if left else 0)
+
+
+def drain_warning(overview: Overview, name: str) -> str:
+    """Return what the region of a storage node lacks without that node, or "" if it has enough others."""
+    region = next((node.region for node in overview.nodes if node.name == name), "")
+    others = [node for node in overview.nodes if node.region == region and node.name != name]
+    count = sum(node.is_reachable and not node.is_draining for node in others)
+    if not count:
+        return f"{name} is the only usable storage node in region {region}, whose gateways will read from other regions"
+    if count < overview.range_replicas:
+        return f"each range will have only {count} of {overview.range_replicas} replicas in region {region}"
+    return ""
+
+
+# ── local cluster ──────────────────────────────────────────────────────────────────────────────────────
+
+_data = directory_option("--data", default=f"./{CLUSTER_DIRECTORY}", help="Directory of the cluster.")
+_names = click.argument("names", nargs=-1, required=True, metavar="NAME...")
+
+
+def _open(data: Path) -> LocalCluster:
+    from deploy.server.sandbox.local_cluster import LocalCluster
+
+    return LocalCluster.open(data)
+
+
+@click.group()
+def cluster() -> None:
+    """Run a cluster on this machine and inject faults into it.
+
+    The members are named n1, n2 and so on, gateways g1, g2, and storage nodes s1, s2. In the commands that inject
+    faults, `leader` stands for the current leader.
+    """
+
+
+@cluster.command("start")
+@option("--regions", type=click.IntRange(3, 9), default=3, help="Number of regions, with one voter each.")
+@option(
+    "--nodes-per-region",
+    type=click.IntRange(1, 3),
+    default=1,
+    help="SQL nodes in each region but the witness's. They share their row locks, and only the first one votes.",
+)
+@click.option(
+    "--gateways",
+    type=click.IntRange(1, 16),
+    metavar="N",
+    help="Stateless gateways in each region but the witness's [default: none, or 1 with --storage-nodes].",
+)
+@click.option(
+    "--storage-nodes",
+    type=click.IntRange(1, 16),
+    metavar="M",
+    help="Storage nodes in each region but the witness's. The voters then have no tables "
+    "[default: none, or 2 with --gateways].",
+)
+@option("--witness/--no-witness", default=True, help="Make the last voter a witness, which votes but stores no tables.")
+@_data
+@option(
+    "--base-port",
+    type=click.IntRange(0, 65000),
+    default=BASE_PORT_DEFAULT,
+    metavar="N",
+    help="Node i listens on N+i, N+100+i (HTTP) and N+200+i (peers). 0 picks free ports.",
+)
+@click.option(
+    "--wan",
+    metavar="T,T,T",
+    help=(
+        "Simulated round-trip times between regions 1-2, 1-3, 2-3 and so on, such as 12ms,62ms,60ms. Each direction "
+        "takes half."
+    ),
+)
+@click.option(
+    "--set", "settings", multiple=True, metavar="KEY=VALUE", help="A setting for every new node; may be repeated."
+)
+def cluster_start(
+    regions: int,
+    nodes_per_region: int,
+    gateways: int | None,
+    storage_nodes: int | None,
+    witness: bool,
+    data: Path,
+    base_port: int,
+    wan: str | None,
+    settings: tuple[str, ...],
+) -> None:
+    """Start a local cluster in the foreground. Ctrl-C stops it.
+
+    The first start creates certificates and configuration files. Later starts reuse the contents of DIR, with the same
+    ports and data. To start afresh, stop the cluster and delete DIR.
+    """
+    from deploy.server.sandbox.local_cluster import LocalCluster, parse_wan
+
+    pairs = [each.partition("=") for each in settings]
+    if any(not separator for _, separator, _ in pairs):
+        raise click.BadParameter("write KEY=VALUE", param_hint="--set")
+    if (gateways or storage_nodes) and nodes_per_region > 1:
+        raise click.UsageError("--nodes-per-region adds nodes that have all tables; with storage nodes, use --gateways")
+    data.mkdir(parents=True, exist_ok=True)
+    if (data / "cluster.json").exists() and (process := holder(data)):
+        raise CommandError(
+            f"the cluster in {data} is already running, as process {process}",
+            f"`boreal cluster status{_data_argument(data)}` shows its nodes. To stop it, press Ctrl-C in its terminal "
+            f"or run `kill {process}`.",
+        )
+    with lock(data):
+        if (data / "cluster.json").exists():
+            found = _open(data)
+            founders = [node for node in found.nodes if node.founder]
+            in_first = [node for node in found.nodes if node.region == founders[0].region]
+            present = {
+                "regions": len(founders),
+                "nodes_per_region": sum(node.is_member for node in in_first),
+                "gateways": sum(node.kind == "gateway" for node in in_first),
+                "storage_nodes": sum(node.kind == "storage node" for node in in_first),
+                "witness": founders[-1].witness,
+            }
+            asked = click.get_current_context().params
+            compared = [
+                *((f"--{key.replace('_', '-')}", has, asked[key]) for key, has in present.items() if _is_given(key)),
+                *((key, found.settings.get(key, "unset"), text) for key, _, text in pairs),
+            ]
+            if differing := [f"{key} is {has}, not {wanted}" for key, has, wanted in compared if has != wanted]:
+                raise CommandError(
+                    f"{data} holds a cluster made with other options: {'; '.join(differing)}",
+                    "Omit these options to start that cluster, and add nodes with `boreal cluster join`. For a new "
+                    "cluster, choose another directory with --data.",
+                )
+            regions = len(founders)
+        else:
+            found = LocalCluster.make(
+                data,
+                regions=regions,
+                nodes_per_region=nodes_per_region,
+                gateways=gateways or (1 if storage_nodes else 0),
+                storage_nodes=storage_nodes or (2 if gateways else 0),
+                witness=witness,
+                base_port=base_port,
+                settings={key: text for key, _, text in pairs},
+            )
+        found.set_wan(parse_wan(wan, regions) if wan else {})
+        found.heal()
+        _run(found)
+
+
+def _data_argument(directory: Path) -> str:
+    """Return the --data option for a cluster's directory, with a leading space, or "" for the default directory."""
+    return "" if directory.resolve() == CLUSTER_DIRECTORY.resolve() else data_option(directory)
+
+
+def _is_given(parameter: str) -> bool:
+    """Check whether the user set the option explicitly."""
+    return click.get_current_context().get_parameter_source(parameter) is not ParameterSource.DEFAULT
+
+
+def _run(found: LocalCluster) -> None:
+    """Start the nodes and report any that exit, then stop them all on SIGINT or SIGTERM."""
+    asked = threading.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: asked.set())
+    try:
+        for node in found.nodes:
+            if found.process(node.name) is None:
+                found.start(node.name)
+        found.add_followers()
+        _print_nodes(found, found.wait_for_remaining_nodes())
+        while not asked.wait(0.5):
+            for name, status in found.ended().items():
+                how = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
+                click.echo(f"{name} {how}; `boreal cluster revive {name}` starts it again")
+    finally:
+        with contextlib.suppress(OSError):  # the nodes must stop even if the terminal or pipe is gone
+            click.echo("stopping")
+        late = found.stop()
+    if late:
+        raise CommandError(
+            f"these nodes did not stop in time and had to be killed: {', '.join(late)}",
+            f"They recover at the next start. Their logs are in {found.directory}/NAME/log.",
+        )
+
+
+def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
+    from deploy.server.sandbox.local_cluster import HOST
+    from deploy.server.text_tables import show, table
+
+    nodes = table("node", "region", "role", "connect", "HTTP")
+    for node in found.nodes:
+        if node.name in missing:
+            continue
+        connect = f"psql -h {HOST} -p {node.pg_port} -U postgres" if node.runs_sql else "–"
+        nodes.add_row(node.name, node.region, node.kind, connect, str(node.http_port))
+    show(nodes)
+    for name, reason in missing.items():
+        click.echo(f"{name} {reason}")
+    leader = found.leader()
+    click.echo(f"\nThe cluster is ready{f', and {leader} is the leader' if leader else ''}.")
+    example = next(node for node in found.nodes if node.runs_sql)
+    click.echo(f"The web console is on the HTTP port of each node, for example at {example.url}.")
+    click.echo(f"Each node's configuration, data and log are in {found.directory}/NAME.")
+    click.echo(_failover_steps(found.directory))
+    click.echo("`boreal cluster --help` lists the other faults.")
+    click.echo(f"Ctrl-C stops all nodes and keeps their data. To start afresh, delete {found.directory} afterward.")
+
+
+def _failover_steps(directory: Path) -> str:
+    """Return the commands with which a user can watch a failover."""
+    data = _data_argument(directory)
+    sql, command = sql_command(directory), f"{program()} cluster"
+    return f"""
+To watch a failover, run these commands in a second terminal{"" if data else f", in {Path.cwd()}"}:
+
+    {sql} -c "CREATE TABLE IF NOT EXISTS notes (note text)" -c "INSERT INTO notes VALUES ('before')"
+    {command} kill leader{data}
+    {sql} -c "INSERT INTO notes VALUES ('after')" -c "SELECT * FROM notes"
+    {command} status{data}
+    {command} revive{data}
+"""
+
+
+def _each(names: tuple[str, ...], act: Callable[[str], None], done: str) -> None:
+    for name in names:
+        act(name)
+        click.echo(f"{name} {done}")
+
+
+@cluster.command("kill")
+@_names
+@_data
+def cluster_kill(names: tuple[str, ...], data: Path) -> None:
+    """Kill nodes with SIGKILL, as in a crash."""
+    found = _open(data)
+    _each(found.resolve(names), found.kill, "was killed")
+
+
+@cluster.command("revive")
+@click.argument("names", nargs=-1, metavar="[NAME]...")
+@_data
+def cluster_revive(names: tuple[str, ...], data: Path) -> None:
+    """Restart stopped nodes and wait until they have rejoined.
+
+    Without a name, the command restarts all stopped nodes.
+    """
+    found = _open(data)
+    names = names or found.stopped()
+    if not names:
+        click.echo("all nodes are already running")
+        return
+    _each(names, found.start, "is starting")
+    found.wait_until_ready(names)
+    click.echo(f"ready: {', '.join(names)}")
+
+
+@cluster.command("join")
+@click.argument("name")
+@option(
+    "--as",
+    "kind",
+    type=click.Choice(["member", "gateway", "storage-node"]),
+    default="member",
+    help="What the new node is.",
+)
+@click.option("--region", default="", metavar="NAME", help="Region of a gateway or storage node [default: region-1].")
+@option("--vote/--no-vote", default=True, help="Whether a member becomes a voter once it has caught up.")
+@seconds_option("--within", type=NumberRange(1, 86_400), default=60.0, help="How long to wait.")
+@_data
+def cluster_join(name: str, kind: str, region: str, vote: bool, within: float, data: Path) -> None:
+    """Add a new node NAME and wait until it has caught up."""
+    from deploy.server.sandbox.local_cluster import HOST
+
+    found = _open(data)
+    if _is_given("region" if kind == "member" else "vote"):
+        raise click.UsageError("--vote and --no-vote apply only to a member, and --region only to other nodes")
+    if kind == "member":
+        found.join(name, vote=vote, seconds_max=within)
+    else:
+        found.add(name, "frontend" if kind == "gateway" else "storage", region, within)
+    node = found.node(name)
+    click.echo(f"{name} has joined" + (f": psql -h {HOST} -p {node.pg_port} -U postgres" if node.runs_sql else ""))
+
+
+@cluster.command("pause")
+@_names
+@_data
+def cluster_pause(names: tuple[str, ...], data: Path) -> None:
+    """Suspend nodes with SIGSTOP."""
+    found = _open(data)
+    _each(found.resolve(names), found.pause, "is paused")
+
+
+@cluster.command("resume")
+@_names
+@_data
+def cluster_resume(names: tuple[str, ...], data: Path) -> None:
+    """Resume paused nodes."""
+    _each(names, _open(data).resume, "was resumed")
+
+
+@cluster.command("partition")
+@_names
+@click.option("--one-way", is_flag=True, help="Drop only the messages that these nodes send.")
+@click.option("--deaf", is_flag=True, help="Drop only the messages sent to these nodes.")
+@_data
+def cluster_partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: Path) -> None:
+    """Partition the named nodes, as a group, from all other nodes."""
+    if one_way and deaf:
+        raise click.UsageError("--one-way and --deaf cannot be combined; omit both to drop messages in both directions")
+    found = _open(data)
+    names = found.resolve(names)
+    if deaf:
+        found.drop_inbound(names)
+    else:
+        found.partition(names, one_way=one_way)
+    click.echo(f"cut off: {', '.join(names)}")
+
+
+@cluster.command("bridge")
+@click.argument("name")
+@_data
+def cluster_bridge(name: str, data: Path) -> None:
+    """Partition all other nodes from each other. Each can still reach NAME."""
+    found = _open(data)
+    (name,) = found.resolve([name])
+    found.bridge(name)
+    click.echo(f"the other nodes can now reach only {name}")
+
+
+@cluster.command("slow-disk")
+@_names
+@click.option("--by", required=True, metavar="DURATION", help="Latency to add to every fsync.")
+@_data
+def cluster_slow_disk(names: tuple[str, ...], by: str, data: Path) -> None:
+    """Add fsync latency to the nodes' journals."""
+    from deploy.server.sandbox.local_cluster import parse_duration_us
+
+    found, delay_ms = _open(data), parse_duration_us(by) / 1000
+    if not 0 <= delay_ms <= 60_000:
+        raise click.BadParameter("must be between 0 and 60s", param_hint="--by")
+    _each(
+        found.resolve(names),
+        lambda name: found.slow_disk(name, delay_ms),
+        f"has {delay_ms:g} ms of added fsync latency",
+    )
+
+
+@cluster.command("fill-disk")
+@_names
+@_data
+def cluster_fill_disk(names: tuple[str, ...], data: Path) -> None:
+    """Simulate a full disk for the nodes' journals."""
+    found = _open(data)
+    _each(found.resolve(names), found.fill_disk, "has a full disk")
+
+
+@cluster.command("heal")
+@_data
+def cluster_heal(data: Path) -> None:
+    """Clear all partitions, disk faults and clock skew. Network delays remain."""
+    _open(data).heal()
+    click.echo("all partitions, disk faults and clock skew were cleared")
+
+
+@cluster.command("skew")
+@_names
+@click.option("--by", required=True, metavar="DURATION", help="Offset from the host's clock, such as 250ms or -5s.")
+@_data
+def cluster_skew(names: tuple[str, ...], by: str, data: Path) -> None:
+    """Skew the nodes' clocks."""
+    from deploy.server.sandbox.local_cluster import parse_duration_us
+
+    found, skew_us = _open(data), parse_duration_us(by)
+    _each(
+        found.resolve(names),
+        lambda name: found.skew(name, skew_us),
+        f"is {abs(skew_us) / 1000:g} ms {'behind' if skew_us < 0 else 'ahead'}",
+    )
+
+
+@cluster.command("status")
+@click.argument("names", nargs=-1, metavar="[NAME]...")
+@_data
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object, keyed by node name.")
+def cluster_status(names: tuple[str, ...], data: Path, as_json: bool) -> None:
+    """Show the status of all nodes, or of the named ones.
+
+    Exit status: 0 if all of them are ready; 1 otherwise.
+    """
+    from deploy.server.text_tables import show
+
+    found = _open(data)
+    chosen = found.resolve(names) or tuple(node.name for node in found.nodes)
+    statuses = {name: found.status(name) for name in chosen}
+    not_ready = [name for name, status in statuses.items() if status is None or not status.ready]
+    if as_json:
+        click.echo(msgspec.json.encode(statuses))
+        sys.exit(1 if not_ready else 0)
+    show(_statuses(found, statuses))
+    click.echo(_STATUS_LEGEND)
+    if not_ready:
+        option = _data_argument(data)
+        raise CommandError(
+            f"not ready: {', '.join(not_ready)}",
+            f"`boreal cluster revive{option}` restarts the nodes that are down."
+            if found.stopped()
+            else f"`boreal cluster heal{option}` clears faults, and `boreal cluster resume NAME{option}` ends a pause.",
+        )
+
+
+_STATUS_LEGEND = """
+closed timestamp age: time since the latest instant for which the node knows that no more commits can arrive
+read path: how a read is known to be current (local: leader lease; index: asks the leader; clock: by its clock)"""
+
+
+def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Table:
+    """Build the status table, with one row per node. The lag column is as reported by the leader."""
+    from deploy.server.text_tables import table
+
+    nodes = table(
+        "node",
+        "state",
+        "role",
+        "leader",
+        "term",
+        "position",
+        "entries behind",
+        "closed timestamp age (ms)",
+        "read path",
+        "faults",
+    )
+    behind: dict[str, int | None] = {}
+    for status in statuses.values():
+        if status is not None and status.leader and status.cluster is not None:
+            behind = {member.name: member.entries_behind for member in status.cluster.members}
+    for name, status in statuses.items():
+        faults = found.faults(name)
+        shown = [f"cut off from {','.join(faults.cut)}"] if faults.cut else []
+        shown += [f"skew {faults.skew_us / 1000:g} ms"] if faults.skew_us else []
+        shown += [f"disk {faults.disk_delay_ms:g} ms slower"] if faults.disk_delay_ms else []
+        shown += ["disk full"] if faults.disk_full else []
+        cluster = status.cluster if status is not None else None
+        if status is None:
+            state = "down" if found.process(name) is None else "unresponsive"
+            nodes.add_row(name, state, found.node(name).kind, *["–"] * 6, "; ".join(shown))
+            continue
+        values = (
+            cluster.leader if cluster else status.leader_name or None,
+            cluster and cluster.term,
+            status.journal_position,
+            behind.get(name),
+            cluster and cluster.closed_lag_ms,
+            cluster and cluster.read_path,
+        )
+        waiting = "no majority" if cluster is not None else "not ready"
+        state = "ready" if status.ready else "draining" if status.draining else waiting
+        cells = ("–" if value is None else str(value) for value in values)
+        nodes.add_row(name, state, found.node(name).kind, *cells, "; ".join(shown))
+    return nodes

@@ -1,0 +1,142 @@
+"""The `boreal fleet` commands."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
+
+import click
+import msgspec
+
+from deploy.server.config import load_settings
+from deploy.server.data_directory import lock
+from deploy.tools.cli.errors import CommandError, errors_as_json
+from deploy.tools.cli.options import directory_option, file_option, json_option
+
+if TYPE_CHECKING:
+    from deploy.control.fleet.commands import FleetStatus
+    from deploy.control.service.settings import ServiceSettings
+
+_data = directory_option("--data", default="./boreal-service", help="Directory of any running host of the fleet.")
+_config = file_option("--config", "config_file", help="TOML configuration file of `boreal serve` on this host.")
+
+
+@click.group()
+def fleet() -> None:
+    """Create and operate a fleet: hosts of `boreal serve` that replicate their clusters."""
+
+
+@fleet.command()
+@_config
+def init(config_file: Path | None) -> None:
+    """Make this host the first of a new fleet. Its service must be stopped.
+
+    Run this once, on one host. The others need a copy of the file fleet.key and the setting fleet_seeds.
+    """
+    from deploy.control.fleet.identity import found
+
+    settings = _settings(config_file)
+    if settings.fleet_key_file.exists():
+        raise CommandError(
+            f"{settings.fleet_key_file} exists, so this host already belongs to a fleet",
+            "Start it with `boreal serve`.",
+        )
+    _run_stopped(found, settings)
+    click.echo(f"created a fleet; copy {settings.fleet_key_file} into the data directory of each other host")
+
+
+@fleet.command()
+@_config
+@click.confirmation_option(
+    prompt="Are all remaining hosts running? Changes that only other hosts know will be lost. Continue?"
+)
+def recover(config_file: Path | None) -> None:
+    """Replace a system cluster that has lost two members for good. This host's service must be stopped.
+
+    The new system cluster starts from the newest state that a running host has. Run this on one host only.
+    """
+    from deploy.control.fleet import recovery
+
+    _run_stopped(recovery.recover, _settings(config_file))
+    click.echo("start this host's service, and drain the lost hosts with `boreal fleet drain`")
+
+
+@fleet.command()
+@click.argument("cluster", required=False)
+@_data
+@json_option
+def status(cluster: str | None, data: Path, as_json: bool) -> None:
+    """Show the hosts and any problems, and where the nodes of CLUSTER are. This wakes no cluster.
+
+    Exit status: 0 if there is no problem, so that any one host may be stopped; otherwise 1.
+    """
+    from deploy.control.fleet.commands import STATUS, ask
+
+    with errors_as_json(as_json, {}):
+        found = ask(data, STATUS, True)
+        if cluster is not None:
+            found.placements = [
+                each for each in found.placements if any(slot.cluster == cluster for slot in each.slots)
+            ]
+            if not found.placements:
+                raise CommandError(f"cluster {cluster} has no nodes", "Name the ID of an ACTIVE cluster, or `system`.")
+    exit_with_status(found, cluster, as_json)
+
+
+def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> NoReturn:
+    """Print a fleet's status, and exit with status 1 if it has a problem."""
+    from deploy.server.text_tables import show, table
+
+    if as_json:
+        click.echo(msgspec.json.encode(found))
+    else:
+        listing = table("host", "region", "zone", "address", "release", "state", "nodes")
+        for each in found.hosts:
+            host, nodes = each.host, str(each.node_count)
+            if cluster is not None:
+                own = [node for node in found.placements[0].all_nodes if node.host == host.name]
+                nodes = ", ".join(f"{node.slot.role} ({node.state})" for node in own)
+            state = f"{each.state}, draining" if host.is_draining else each.state
+            listing.add_row(
+                host.name, host.region, host.zone, f"{host.address}:{host.port}", host.release, state, nodes
+            )
+        show(listing)
+        for each in found.hosts:
+            for warning in each.warnings:
+                click.echo(f"warning: host {each.host.name}: {warning}")
+        for line in [f"clusters awake: {len(found.awake)}", *(f"problem: {each}" for each in found.problems)]:
+            click.echo(line)
+    raise SystemExit(int(bool(found.problems)))
+
+
+@fleet.command()
+@click.argument("host")
+@_data
+@click.option("--cancel", is_flag=True, help="Let the host take nodes again.")
+def drain(host: str, data: Path, cancel: bool) -> None:
+    """Move all nodes off HOST, which is a name or ADDRESS:PORT. The fleet forgets it once it is empty and stopped."""
+    from deploy.control.fleet.commands import DRAIN, ask
+
+    ask(data, DRAIN, (host, not cancel))
+    click.echo(f"{host} takes nodes again" if cancel else f"draining {host}; `boreal fleet status` shows the progress")
+
+
+def _settings(config_file: Path | None) -> ServiceSettings:
+    from deploy.control.service.settings import ServiceSettings
+
+    settings = load_settings(ServiceSettings, config_file, os.environ, {})
+    if not settings.fleet_host:
+        raise CommandError("fleet_host is not set", "Name a file with --config that sets it to this host's address.")
+    return settings
+
+
+def _run_stopped(work: Callable[[ServiceSettings], Coroutine[None, None, None]], settings: ServiceSettings) -> None:
+    import asyncio
+
+    from deploy.control.service.server import prepare_directory
+
+    prepare_directory(settings)
+    with lock(settings.directory):
+        asyncio.run(work(settings))

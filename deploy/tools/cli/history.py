@@ -1,0 +1,198 @@
+"""The `boreal history` commands."""
+
+from __future__ import annotations
+
+import sys
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any, Literal
+
+import click
+import msgspec
+
+from deploy.server.admin.api import ControlError, ErasureOrder, ErasureStatus, keep_awake, send_erasure_request
+from deploy.server.data.branches import update_branches
+from deploy.tools.cli.backup import open_backup
+from deploy.tools.cli.discovery import NODE_DIRECTORY, admin_directory, running_directory
+from deploy.tools.cli.errors import CommandError, NumberRange, explain
+from deploy.tools.cli.options import directory_option, json_option, option, seconds_option
+from deploy.tools.cli.sql import connection_options, find_target, run_statements
+from journal.errors import BorealError
+
+POLL_SECONDS = 0.5
+SLOT_GRACE_SECONDS = 10.0
+"""How long consumers have to confirm the request before --expire-slots invalidates their slots."""
+UNREACHABLE_SECONDS_MAX = 15.0
+"""How long the command keeps asking after an error, for example during an election."""
+
+_STATES = {
+    "finished": "finished",
+    "silent": "no report yet; it may be down, or run a release without erasure",
+    "left": "left the cluster before it finished; start it again, or delete its data directory",
+}
+
+
+@click.group()
+def history() -> None:
+    """Show recent changes, or erase deleted and overwritten data."""
+
+
+@history.command()
+@click.argument("url", required=False)
+@option("--limit", type=click.IntRange(1), default=20, metavar="N", help="Number of changes.")
+@connection_options
+def show(url: str | None, limit: int, **connection: Any) -> None:
+    """List the latest changes to rows, newest first.
+
+    `boreal undo` takes the txid. For the values, or to filter the changes, query sys.journal (docs/guides/history.md).
+    The command finds the node as `boreal sql` does.
+    """
+    columns = 'committed_at, txid, username, operation, "schema", "table", key'
+    query = f"SELECT {columns} FROM sys.journal ORDER BY position DESC LIMIT {limit}"
+    run_statements(find_target([url] if url else [], **connection), [query], plain=False)
+
+
+@history.command()
+@click.option(
+    "--before",
+    metavar="TIME",
+    help="`now`, or a time such as 2026-01-31T12:00:00Z. Without it, the command waits for the latest erasure.",
+)
+@directory_option(
+    "--data", help="Directory of a running node, of a member that is not a witness, or of a local cluster."
+)
+@click.option("--expire-slots", is_flag=True, help="Invalidate the slots and webhooks that need older changes.")
+@click.option(
+    "--expire-backups",
+    is_flag=True,
+    help="Afterward, give each backup with old values a new base snapshot, and delete its earlier restore points.",
+)
+@click.option(
+    "--backup",
+    "targets",
+    multiple=True,
+    metavar="TARGET",
+    help="A backup to check or expire, instead of each member's latest; may be repeated.",
+)
+@seconds_option(
+    "--timeout",
+    "seconds_max",
+    type=NumberRange(0, 30 * 86_400),
+    default=1800.0,
+    help="How long to wait. The nodes continue in any case.",
+)
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+@json_option
+def erase(
+    before: str | None,
+    data: Path | None,
+    expire_slots: bool,
+    expire_backups: bool,
+    targets: tuple[str, ...],
+    seconds_max: float,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    """Erase values deleted or overwritten before a time, on every node.
+
+    This removes the journal, AS OF and sys.journal up to that time, for all databases, and cannot be undone. Current
+    data is not changed. The journal's last 15 minutes (three times conflict_window_seconds) are always kept, so erasing
+    up to now takes that long. Nodes that are down erase when they return.
+
+    Exit status: 0 if every node has finished, even if backups or branches still hold old values; 1 otherwise.
+    """
+    from deploy.server.backup.listing import exact_time
+
+    directory = admin_directory(data or running_directory() or NODE_DIRECTORY)
+    before_us = _parse_time(before) if before is not None else 0
+    losses = [f"erase all history before {before}"] if before_us else []
+    losses += ["invalidate the slots that need it"] * expire_slots + ["delete earlier restore points"] * expire_backups
+    question = f"Irrevocably {', and '.join(losses)}, in the cluster of {directory}?"
+    if losses and not yes and not click.confirm(question, err=True):
+        raise CommandError("nothing was changed", "Answer y, or pass --yes.")
+    with keep_awake(directory):
+        update_branches(directory)
+        status = send_erasure_request(directory, ErasureOrder(before_us))
+        if not status.before_us:
+            raise CommandError("no erasure has been requested", "Give a time with --before.")
+        click.echo(f"erasing the history before {exact_time(status.before_us)}", err=True)
+        status = _wait(directory, status, seconds_max, expire_slots)
+        unfinished = _unfinished(status)
+        backups = {
+            target: "may hold old values" if unfinished else _check_backup(target, directory, status, expire_backups)
+            for target in targets or status.backups
+        }
+    if as_json:
+        click.echo(msgspec.json.encode({**msgspec.to_builtins(status), "finished": not unfinished, "backups": backups}))
+        sys.exit(bool(unfinished))
+    for node in status.nodes:
+        click.echo(f"{node.name}: {node.detail or _STATES[node.state]}")
+    for line in [*(f"backup {target}: {state}" for target, state in backups.items()), *status.remarks]:
+        click.echo(line)
+    for place in status.branches:
+        click.echo(f"branch {place}: may hold old values; delete it, or repeat the deletions and the erasure there")
+    if unfinished:
+        slots = f" Let {', '.join(status.slots)} catch up, or add --expire-slots." if status.slots else ""
+        raise CommandError(
+            f"the erasure has not finished on {', '.join(unfinished)}",
+            f"The nodes continue by themselves. To wait again, run the command without --before.{slots}",
+        )
+    click.echo(f"The history before {exact_time(status.before_us)} has been erased on all nodes of the cluster.")
+
+
+def _parse_time(text: str) -> int | Literal["now"]:
+    """Return "now", or microseconds since the Unix epoch. Raise UsageError if the text is no time with a zone."""
+    if text == "now":
+        return "now"
+    try:
+        time_us = (datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1)
+    except (ValueError, TypeError):
+        time_us = 0
+    if time_us <= 0:
+        raise click.UsageError(f"--before {text}: write `now`, or a time with a zone, such as 2026-01-31T12:00:00Z")
+    return time_us
+
+
+def _unfinished(status: ErasureStatus) -> list[str]:
+    return [node.name for node in status.nodes if node.state in ("working", "silent")]
+
+
+def _wait(directory: Path, status: ErasureStatus, seconds_max: float, expires_slots: bool) -> ErasureStatus:
+    """Print each node's progress to standard error until all have finished or the time is up. Return the last state."""
+    began = answered_at = time.monotonic()
+    shown: list[str] = []
+    while _unfinished(status) and (waited := time.monotonic() - began) < seconds_max:
+        lines = [f"{node.name}: {node.detail or _STATES[node.state]}" for node in status.nodes]
+        lines += [f"slot {name}: has not confirmed older changes" for name in status.slots]
+        for line in lines:
+            if line not in shown and waited > POLL_SECONDS:
+                click.echo(f"{waited:5.0f} s  {line}", err=True)
+        shown = lines if waited > POLL_SECONDS else []
+        time.sleep(POLL_SECONDS)
+        is_due = waited >= min(SLOT_GRACE_SECONDS, seconds_max / 2)
+        try:
+            status = send_erasure_request(directory, ErasureOrder(expires_slots=expires_slots and is_due))
+            answered_at = time.monotonic()
+        except ControlError:
+            if time.monotonic() - answered_at > UNREACHABLE_SECONDS_MAX:
+                raise
+    return status
+
+
+def _check_backup(address: str, directory: Path, status: ErasureStatus, expires: bool) -> str:
+    """Describe a backup after all nodes have finished, and expire it if asked to, which may raise BorealError."""
+    from deploy.server.backup.listing import exact_time
+    from deploy.server.backup.prune import expire_erased, predates_erasure
+
+    try:
+        target = open_backup(address)
+        if not predates_erasure(target, status.journal_begins, status.finished_us):
+            return "holds no erased values"
+    except (BorealError, OSError) as error:
+        if expires:
+            raise
+        return f"may hold old values; it could not be read: {explain(error)}"
+    if not expires:
+        return "still holds old values; --expire-backups deletes them"
+    return f"expired; restorable from {exact_time(expire_erased(target, directory).commit_ts)}"

@@ -1,0 +1,152 @@
+"""The `boreal hosts` commands."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from deploy.tools.cli.errors import CommandError
+from deploy.tools.cli.fleet import exit_with_status
+from deploy.tools.cli.options import file_option, json_option, option
+from journal.system import require_linux
+
+if TYPE_CHECKING:
+    from deploy.hosts.rollout import Rollout
+
+_inventory = click.argument("inventory", type=click.Path(path_type=Path, dir_okay=False, exists=True))
+_package = file_option(
+    "--package",
+    type=click.Path(path_type=Path, dir_okay=False, exists=True),
+    help="A prebuilt package [default: build one from the local sources].",
+)
+_yes = click.option("--yes", is_flag=True, help="Apply changes without asking for confirmation.")
+
+
+@click.group()
+def hosts() -> None:
+    """Install and upgrade a fleet on your own hosts over SSH.
+
+    The hosts are described in one inventory file (see docs/guides/fleet.md).
+    """
+    require_linux("`boreal hosts`")
+
+
+def _connect(file: Path, package: Path | None = None) -> Rollout:
+    """Connect to the hosts of an inventory until the command ends."""
+    from deploy.hosts.inventory import read_inventory, state_directory
+    from deploy.hosts.package import build
+    from deploy.hosts.rollout import Rollout
+
+    inventory, kept, keep = read_inventory(file), state_directory(file), click.get_current_context().with_resource
+    sockets = Path(keep(tempfile.TemporaryDirectory(prefix="boreal-ssh-")))
+
+    def archive() -> Path:
+        return package or build(kept / "packages", inventory.kms_packages)
+
+    return keep(closing(Rollout(inventory, sockets, kept, archive, click.echo)))
+
+
+def _plan(rollout: Rollout, *, upgrade: bool) -> bool:
+    """Check the hosts, print the findings and the plan, and return whether that changes anything."""
+    from deploy.server.text_tables import show, table
+
+    findings = rollout.inspect_hosts(upgrade=upgrade)
+    found = table("host", "release", "memory", "free disk", "fsync latency")
+    for name, facts in rollout.facts.items():
+        sizes = (f"{facts.memory_bytes / 2**30:.1f} GB", f"{facts.disk_free_bytes / 2**30:.0f} GB")
+        found.add_row(name, facts.release if facts.is_active else "–", *sizes, f"{facts.synchronization_ms:g} ms")
+    show(found)
+    for name, sentences in findings.items():
+        for finding in sentences:
+            click.echo(f"{name}: {'' if finding.stops else 'note: '}{finding.text}")
+    if any(finding.stops for sentences in findings.values() for finding in sentences):
+        raise CommandError("nothing has been changed", "Fix the problems listed above, and run the command again.")
+    for name, steps in (plans := rollout.plan()).items():
+        click.echo(f"{name}: {'; '.join(steps) or 'up to date'}")
+    return any(plans.values())
+
+
+@hosts.command("check")
+@_inventory
+@_package
+def hosts_check(inventory: Path, package: Path | None) -> None:
+    """Check the hosts and show what `deploy` would change.
+
+    This command changes nothing.
+
+    Exit status: 0 if the hosts can run the inventory; 1 if a reported problem must be fixed first.
+    """
+    _plan(_connect(inventory, package), upgrade=False)
+
+
+@hosts.command("deploy")
+@_inventory
+@_package
+@_yes
+def hosts_deploy(inventory: Path, package: Path | None, yes: bool) -> None:
+    """Install, configure and start the service on the hosts, and write the clients' dsql.env.
+
+    Run it again after every change to the inventory. Hosts that are up to date are left alone, and running ones are
+    changed one at a time. A host of the fleet keeps its release; use `upgrade` to change that.
+    """
+    _run_rollout(inventory, package, yes, upgrade=False)
+
+
+@hosts.command("upgrade")
+@_inventory
+@_package
+@_yes
+def hosts_upgrade(inventory: Path, package: Path | None, yes: bool) -> None:
+    """Switch to another release, one host at a time.
+
+    If a host does not become ready, it is rolled back and the remaining hosts are left unchanged. To downgrade, pass
+    the package of the previous release.
+    """
+    _run_rollout(inventory, package, yes, upgrade=True)
+
+
+def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: bool) -> None:
+    rollout = _connect(inventory, package)
+    if _plan(rollout, upgrade=upgrade) and not yes:
+        click.confirm("Continue?", abort=True)
+    rollout.apply()
+
+
+@hosts.command("package")
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
+@click.option("--with", "further", multiple=True, metavar="NAME", help="Include a KMS client: boto3 or hvac.")
+def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
+    """Build a package from the local sources.
+
+    The package runs on hosts with this machine's Python version and CPU architecture, and can also be installed by
+    hand.
+    """
+    from deploy.hosts.package import build
+
+    click.echo(build(directory, further))
+
+
+@hosts.command("status")
+@_inventory
+@json_option
+def hosts_status(inventory: Path, as_json: bool) -> None:
+    """Show what `boreal fleet status` shows on the first host that answers.
+
+    Exit status: 0 if any one host may be stopped; 1 otherwise.
+    """
+    rollout = _connect(inventory)
+    exit_with_status(rollout.status(*rollout.remotes), None, as_json)
+
+
+@hosts.command("logs")
+@_inventory
+@option("--since", default="-1h", metavar="TIME", help="Start time, in the format of journalctl --since.")
+@option("--lines", type=click.IntRange(1, 100_000), default=200, help="Number of most recent lines to show.")
+def hosts_logs(inventory: Path, since: str, lines: int) -> None:
+    """Show the logs of all hosts, merged in time order."""
+    for line in _connect(inventory).logs(since, lines):
+        click.echo(line)

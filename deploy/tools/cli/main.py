@@ -1,0 +1,458 @@
+"""The `boreal` command."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib
+import json
+import os
+import re
+import signal
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import click
+import msgspec
+import sdnotify
+from click.core import ParameterSource
+
+from deploy import VERSION
+from deploy.server import config as configuration
+from deploy.server import logs
+from deploy.server.admin.api import NoNode, fetch_node_state, keep_awake
+from deploy.server.data_directory import DEMO_PREFIX, holder, wait_until_free
+from deploy.server.keys.fscrypt import EXIT_KEY
+from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
+from deploy.server.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
+from deploy.tools.cli.access_keys import access_key
+from deploy.tools.cli.backup import backup, open_backup, restore
+from deploy.tools.cli.branch import branch
+from deploy.tools.cli.cluster import cert, cluster, member, storage, token
+from deploy.tools.cli.debug import debug
+from deploy.tools.cli.discovery import admin_directory, running_directory
+from deploy.tools.cli.errors import (
+    CommandError,
+    NumberRange,
+    errors_as_json,
+    exit_on_sigterm,
+    explain,
+    print_error,
+    report_errors,
+)
+from deploy.tools.cli.export import export
+from deploy.tools.cli.fleet import fleet
+from deploy.tools.cli.history import history
+from deploy.tools.cli.hosts import hosts
+from deploy.tools.cli.import_command import import_database
+from deploy.tools.cli.key import key as key_commands
+from deploy.tools.cli.mcp import mcp
+from deploy.tools.cli.options import directory_option, file_option, json_option, option, seconds_option
+from deploy.tools.cli.serve import serve
+from deploy.tools.cli.service import service
+from deploy.tools.cli.sql import sql
+from deploy.tools.cli.undo import undo
+from deploy.tools.cli.usage import usage
+from journal.errors import BorealError, NodeFatal
+
+if TYPE_CHECKING:
+    from deploy.server.monitoring.status import NodeStatus
+    from deploy.server.node.server import Node
+
+KEY_RETRY_SECONDS = 10.0
+Prepare = Callable[["Node"], Awaitable[str]]
+"""Runs once the node has started, and returns the text to print after the ready line."""
+
+SECTIONS = {
+    "Run a database": ("demo", "start", "drain", "cluster"),
+    "Work with data": ("sql", "history", "undo", "branch", "import", "export", "mcp"),
+    "Monitor and troubleshoot": ("status", "usage", "verify", "debug"),
+    "Deploy and back up": ("hosts", "member", "storage", "backup", "restore"),
+    "Run serverless clusters": ("serve", "service", "fleet"),
+    "Manage credentials and encryption": ("cert", "token", "access-key", "key"),
+}
+"""The commands under each heading of the help."""
+
+
+class _Commands(click.Group):
+    """The top-level commands, which the help lists by task."""
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write each section, with summaries that are wrapped instead of cut off."""
+        width = max(map(len, self.commands))
+        for heading, names in SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), self.commands[name].get_short_help_str(120)) for name in names])
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return the command, or None. Raise UsageError for a synonym, since click suggests only similar spellings."""
+        if cmd_name in ("stop", "shutdown") and not ctx.resilient_parsing:
+            ctx.fail(
+                f"No such command '{cmd_name}'. To stop a node, run `boreal drain`, or press Ctrl-C where it runs."
+            )
+        return super().get_command(ctx, cmd_name)
+
+
+@click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]})
+@click.version_option(VERSION, prog_name="boreal")
+def main() -> None:
+    """Boreal: an active-active distributed SQL database that speaks the PostgreSQL protocol.
+
+    To try it, run `boreal demo`.
+    """
+
+
+_pg_port = click.option(
+    "--pg-port", type=int, metavar="N", help="Port of the PostgreSQL listener; 0 picks a free port [default: 5433]."
+)
+_http_port = click.option(
+    "--http-port", type=int, metavar="N", help="Port of the HTTP listener; 0 picks a free port [default: 8433]."
+)
+
+
+@main.command()
+@click.option("--data", "data_directory", metavar="DIR", help="Data directory [default: ./boreal-data].")
+@click.option("--pg-host", metavar="ADDRESS", help="Address of the PostgreSQL listener [default: 127.0.0.1].")
+@_pg_port
+@_http_port
+@click.option(
+    "--profile",
+    type=click.Choice(["postgres", "dsql", "dsql-strict"]),
+    help="Behave like PostgreSQL, like Aurora DSQL, or like DSQL with its refusals and limits [default: postgres].",
+)
+@click.option("--workers", type=int, metavar="N", help="Number of processes that serve clients [default: 1].")
+@click.option("--kms-key", metavar="URI", help="Encrypt the data directory with this AWS KMS, Vault or file key.")
+@file_option("--config", "config_file", help="TOML configuration file.")
+def start(config_file: Path | None, **flags: Any) -> None:
+    """Start a node in the foreground.
+
+    SIGTERM or Ctrl-C stops the node after its open transactions have finished. SIGHUP reloads certificates and access
+    rules.
+
+    \b
+    Exit status:
+      0  stopped on request
+      1  could not start; the message gives the reason
+      2  the journal is damaged or cannot be written
+      3  the storage view is damaged; the next start rebuilds it from the journal
+      4  another failure; start the node again
+      5  the KMS key is inaccessible; start the node again when it is back
+    """
+    _serve(configuration.load(config_file, os.environ, flags))
+
+
+@main.command()
+@click.option(
+    "--data",
+    "data_directory",
+    metavar="DIR",
+    help="Data directory, which is kept [default: a temporary directory, which is removed at exit].",
+)
+@_pg_port
+@_http_port
+def demo(data_directory: str | None, **flags: Any) -> None:
+    """Start a node with a sample shop, and print things to try.
+
+    The node runs in the foreground until you press Ctrl-C.
+    """
+    from deploy.tools.cli.demo import load_shop, suggestions
+
+    async def prepare(node: Node) -> str:
+        # Closing the terminal must not leave the demo running.
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, os.kill, os.getpid(), signal.SIGTERM)
+        directory, url = Path(node.config.node.data_directory), f"http://{node.config.ports.http_host}:{node.http_port}"
+        await asyncio.to_thread(load_shop, directory)
+        text = await asyncio.to_thread(suggestions, directory, url, node.replica.frontier.position)
+        return f"\n{text}\nCtrl-C stops the node{'' if data_directory else ' and deletes its data'}."
+
+    with contextlib.ExitStack() as stack:
+        flags["data_directory"] = data_directory or stack.enter_context(TemporaryDirectory(prefix=DEMO_PREFIX))
+        _serve(configuration.load(None, {"BOREAL_LOG_LEVEL": "warning", **os.environ}, flags), prepare)
+
+
+def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoReturn:
+    """Run a node in this process, and exit with its exit status."""
+    prepare_process(config)
+    _check_libraries()
+    _unlock(config)
+    if config.node.profile == "postgres" and os.path.exists(left := Path(config.node.data_directory, "dsql.env")):
+        logs.logger.warning(
+            "this directory last ran with a dsql profile, but the profile is now postgres, which by default trusts "
+            "local clients and uses READ COMMITTED. Restart with --profile, or delete %s if this is intended",
+            left,
+        )
+    import uvloop
+
+    sys.exit(uvloop.run(_run(config, prepare)))
+
+
+def _unlock(config: configuration.Config) -> None:
+    """Unlock an encrypted data directory, or exit if its KMS key is inaccessible."""
+    try:
+        unlock_data(config)
+    except BorealError as error:
+        from deploy.server.keys.kms import KeyInaccessible
+
+        if not isinstance(error, KeyInaccessible):
+            raise
+        print_error(error)
+        if "NOTIFY_SOCKET" in os.environ:
+            time.sleep(KEY_RETRY_SECONDS)  # systemd stops restarting a unit that fails five times in ten seconds
+        sys.exit(EXIT_KEY)
+
+
+def _check_libraries() -> None:
+    """Check that RocksDB can be loaded. It needs libstdc++, which a minimal Debian installation lacks."""
+    try:
+        importlib.import_module("rocksdict")
+    except ImportError as error:
+        raise CommandError(
+            f"could not load RocksDB: {error}", "On Debian and Ubuntu, run: apt-get install libstdc++6"
+        ) from error
+
+
+async def _run(config: configuration.Config, prepare: Prepare | None) -> int:
+    """Run a node until it stops and return the exit status.
+
+    The node is restarted in this process if it has received a base snapshot from another member.
+    """
+    while True:
+        status = await _run_once(config, prepare)
+        if status != EXIT_AGAIN:
+            return status
+
+
+async def _run_once(config: configuration.Config, prepare: Prepare | None) -> int:
+    from deploy.server.node.server import Node
+
+    node = Node(config)
+    stop = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    # Without a handler SIGHUP would terminate the node, and systemd would treat that as a clean exit.
+    loop.add_signal_handler(signal.SIGHUP, node.reload)
+    starting, asked = loop.create_task(node.start()), loop.create_task(stop.wait())
+    # Startup may wait for other members, but a stop request must not.
+    await asyncio.wait({starting, asked}, return_when=asyncio.FIRST_COMPLETED)
+    try:
+        if not starting.done():
+            starting.cancel()
+        await starting
+    except asyncio.CancelledError:
+        return 0
+    except (BorealError, OSError) as error:
+        status = exit_status(error, is_member=config.node.is_member) if isinstance(error, NodeFatal) else EXIT_ERROR
+        if status == EXIT_AGAIN:
+            return status
+        if config.logging.log_format == "json" or logs.goes_to_journal(os.environ, sys.stderr.fileno()):
+            logs.logger.critical("could not start: %s", explain(error))  # a log collector needs the severity
+        else:
+            print_error(error)
+        return status
+    finally:
+        asked.cancel()
+    tune_garbage_collection()
+    notifier = sdnotify.SystemdNotifier()
+    try:
+        message = _ready_message(config, node.pg_port, node.http_port, waiting_for=node.waiting_for)
+        notifier.notify("READY=1")
+        click.echo(message + (await prepare(node) if prepare else ""))
+    except Exception:
+        await node.stop()
+        raise
+    watchdog = loop.create_task(keep_watchdog(notifier))
+    waits = {loop.create_task(stop.wait()), loop.create_task(node.stopped.wait())}
+    await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    for task in (*waits, watchdog):
+        task.cancel()
+    if node.fatal is not None:
+        status = exit_status(node.fatal, is_member=config.node.is_member)
+        if status == EXIT_AGAIN:
+            await node.abandon()
+        else:
+            logs.logger.critical("the node stopped: %s", explain(node.fatal))
+        return status
+    notifier.notify("STOPPING=1")
+    try:
+        await node.stop()
+    except NodeFatal as error:
+        logs.logger.critical("while stopping: %s", explain(error))
+        return exit_status(error, is_member=config.node.is_member)
+    return 0
+
+
+def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *, waiting_for: str = "") -> str:
+    """Return what a node prints once it has started. For a dsql profile, also write its clients' variables."""
+    state = f"Boreal is waiting for {waiting_for}" if waiting_for else "Boreal is ready"
+    http = f"web console and HTTP on {config.ports.http_host}:{http_port}, data in {config.node.data_directory}"
+    if not config.node.runs_sql:
+        return f"{state}: {config.node.kind} {config.node.name}   ({http})"
+    if config.node.profile != "postgres":
+        from deploy.server.client_environment import publish_for_node
+
+        variables = publish_for_node(config, pg_port, shows_secret=sys.stdout.isatty())
+        return f"{state}: {config.endpoint_name} on {config.ports.pg_host}:{pg_port}   ({http})\n\n{variables}"
+    return f"{state}: psql -h {config.ports.pg_host} -p {pg_port} -U postgres postgres   ({http})"
+
+
+@main.command()
+@option(
+    "--data",
+    "data_directory",
+    default="./boreal-data",
+    metavar="DIR",
+    help="Data directory of a stopped node or, with --cluster, of a running member.",
+)
+@click.option("--cluster", is_flag=True, help="Compare the replicas of each range in a running cluster.")
+@click.option(
+    "--backup", "address", metavar="TARGET", help="With --cluster: compare them with a replay of this backup."
+)
+@file_option("--key", help="Secret key for an encrypted backup.")
+@click.option(
+    "--tables",
+    is_flag=True,
+    help="With --cluster: also check indexes and constraints. This needs room for all tables in the data directory.",
+)
+@json_option
+def verify(
+    data_directory: str, cluster: bool, address: str | None, key: Path | None, tables: bool, as_json: bool
+) -> None:
+    """Check a stopped node or a running cluster for corruption.
+
+    Verifies the journal, compares the storage view with a replay of the journal, and checks all indexes, constraints
+    and row counts. The node must not be running. On a storage node, reads every range and checks its row counts.
+
+    Exit status: 0 if all checks pass; 1 if a check fails (the output names it).
+    """
+    from deploy.server.data.verify import RangesReport, Report, is_storage_node, verify_directory, verify_storage_node
+    from deploy.server.keys.directory import unlock_for_command
+
+    if ((address or tables) and not cluster) or (key and not address):
+        raise click.UsageError("--backup and --tables require --cluster, and --key requires --backup")
+    directory = Path(data_directory)
+    report: Report | RangesReport
+    with errors_as_json(as_json, {"ok": False}), exit_on_sigterm():
+        unlock_for_command(directory)
+        if cluster:
+            from deploy.server.backup.verify_cluster import verify_cluster
+
+            target = open_backup(address, key=key).with_kms_keys() if address else None
+            report = verify_cluster(directory, target, checks_tables=tables, progress=partial(click.echo, err=True))
+        elif is_storage_node(directory):
+            report = verify_storage_node(directory)
+        else:
+            report = verify_directory(directory)
+    click.echo(json.dumps(report.to_dict()) if as_json else f"directory: {directory}\n{report.to_text()}")
+    sys.exit(0 if report.ok else 1)
+
+
+@main.command()
+@option(
+    "--url",
+    default="http://127.0.0.1:8433",
+    metavar="URL",
+    help="The node's HTTP listener. For a remote node, use https://ROLE@HOST:PORT and put the password in PGPASSWORD.",
+)
+@click.option(
+    "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
+)
+@directory_option("--data", help="Directory of a local node or cluster, instead of --url.")
+@json_option
+def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
+    """Show the status of a running node.
+
+    Without --url or --data, the command uses the node in ./boreal-data or the cluster in ./boreal-cluster, if one is
+    running.
+
+    Exit status: 0 if the node is ready; 1 if it is not ready or cannot be reached.
+    """
+    from deploy.server.monitoring.status import render
+    from deploy.server.text_tables import show
+
+    has_url = click.get_current_context().get_parameter_source("url") is not ParameterSource.DEFAULT
+    with errors_as_json(as_json, {"ready": False}):
+        if data is None and not has_url:
+            data = running_directory()
+        report = _fetch_status(url, ca) if data is None else _local_status(admin_directory(data))
+    if as_json:
+        click.echo(msgspec.json.encode(report))
+    else:
+        show(render(report))
+    sys.exit(0 if report.ready else EXIT_ERROR)
+
+
+def _local_status(directory: Path) -> NodeStatus:
+    """Fetch the status of the node in a data directory through its admin API. Raise ControlError on failure."""
+    from deploy.server.debug.node_state import Picture
+
+    with keep_awake(directory):
+        return msgspec.json.decode(fetch_node_state(directory), type=Picture).status
+
+
+def _fetch_status(url: str, ca: str | None) -> NodeStatus:
+    """Fetch a node's status from a URL that the user typed. Raise CommandError on failure."""
+    from urllib.error import HTTPError
+
+    from deploy.server.monitoring.status import fetch_status
+
+    shown = re.sub(r"(//[^:/]*):.*@", r"\1@", url)  # without the password
+    port_hint = "Set --url to the node's HTTP listener, such as http://127.0.0.1:8433."
+    if not url.startswith(("http://", "https://")):
+        raise CommandError(f"{shown} is not an HTTP URL", port_hint)
+    try:
+        if ca is not None:
+            Path(ca).open().close()  # the TLS library would not say which file it cannot read
+        return fetch_status(url, ca_file=ca)
+    except HTTPError as error:
+        is_login = error.code in (401, 403)
+        login_hint = "Use https://ROLE@HOST:PORT with a role in pg_monitor, and put its password in PGPASSWORD."
+        raise CommandError(
+            f"{shown} responded with {error.code} {error.reason}", login_hint if is_login else port_hint
+        ) from None
+    except OSError as error:
+        raise CommandError(f"could not get the status of {shown}: {error}") from error
+    except ValueError:
+        raise CommandError(f"{shown} is not the address of a Boreal node's HTTP listener", port_hint) from None
+
+
+@main.command()
+@option("--data", "data_directory", default="./boreal-data", metavar="DIR", help="Data directory of the node.")
+@seconds_option(
+    "--timeout", "seconds_max", type=NumberRange(0, 86_400), default=60.0, help="How long to wait for the node to stop."
+)
+@json_option
+def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
+    """Stop a running node after its open transactions have finished.
+
+    Sends SIGTERM to the node that uses the data directory and waits for it to exit. Unlike `boreal sql` and
+    `boreal status`, the command does not look for a node elsewhere.
+
+    Exit status: 0 if the node has stopped; 1 if no node is running or it did not stop in time.
+    """
+    directory = Path(data_directory)
+    fields: dict[str, object] = {"stopped": False, "process": None}
+    with errors_as_json(as_json, fields):
+        fields["process"] = process = holder(directory)
+        if process is None:
+            raise NoNode(directory)
+        os.kill(process, signal.SIGTERM)
+        if not wait_until_free(directory, seconds_max):
+            raise CommandError(
+                f"process {process} did not stop within {seconds_max:g} s",
+                "Check the node's log, or run the command again with a longer --timeout.",
+            )
+    click.echo(json.dumps({**fields, "stopped": True}) if as_json else f"process {process} has drained and stopped")
+
+
+for _command in (
+    access_key, backup, branch, restore, cert, cluster, debug, export, history, hosts, import_database, key_commands,
+    mcp, member, storage, serve, fleet, service, sql, token, undo, usage,
+):  # fmt: skip
+    main.add_command(_command)
+report_errors(main)

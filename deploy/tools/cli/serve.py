@@ -1,0 +1,64 @@
+"""The `boreal serve` command."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from deploy.server.config import load_settings
+from deploy.tools.cli.options import file_option, seconds_option
+from journal.system import require_linux
+
+
+@click.command()
+@click.option("--data", "data_directory", metavar="DIR", help="Directory of the service [default: ./boreal-service].")
+@click.option("--pg-host", metavar="ADDRESS", help="Address of the PostgreSQL listener [default: 127.0.0.1].")
+@click.option("--pg-port", type=int, metavar="N", help="Port of all clusters; 0 picks a free port [default: 5432].")
+@click.option("--api-host", metavar="ADDRESS", help="Address of the API [default: 127.0.0.1].")
+@click.option("--api-port", type=int, metavar="N", help="Port of the API; 0 picks a free port [default: 8400].")
+@click.option("--region", metavar="NAME", help="Region in ARNs and endpoints [default: us-east-1].")
+@click.option("--domain", metavar="NAME", help="Endpoints are ID.dsql.REGION.DOMAIN [default: on.aws].")
+@click.option(
+    "--profile", type=click.Choice(["postgres", "dsql", "dsql-strict"]), help="Profile of all clusters [default: dsql]."
+)
+@seconds_option("--idle-seconds", type=float, help="Idle time until a cluster sleeps [default: 300].")
+@file_option("--config", "config_file", help="TOML configuration file.")
+@click.option("--regions", metavar="NAME,...", help="Run a whole fleet with these regions on this machine.")
+@click.option("--zones", type=click.IntRange(1, 6), metavar="N", help="With --regions: hosts per region [default: 3].")
+def serve(config_file: Path | None, regions: str | None, zones: int | None, **flags: Any) -> None:
+    """Run many clusters behind Aurora DSQL's API, in the foreground.
+
+    A cluster runs only while it is in use. It is a single node, or has three members if the service is part of a fleet.
+
+    SIGTERM or Ctrl-C stops the service after open transactions have finished. SIGHUP renews the certificates.
+
+    Exit status: 0 if stopped on request; 1 if the service could not start.
+    """
+    require_linux("`boreal serve`")
+    from deploy.control.service.settings import ServiceSettings
+
+    settings = load_settings(ServiceSettings, config_file, os.environ, flags)
+    from deploy.control.service.server import run_service
+
+    shows_secret = sys.stdout.isatty()
+    if regions is not None:
+        from deploy.control.fleet.local import run_local_fleet
+
+        if flags["region"] or settings.fleet_host:
+            raise click.UsageError("--regions cannot be combined with --region or the setting fleet_host")
+        if settings.isolate_accounts:
+            raise click.UsageError("--regions cannot be combined with the setting isolate_accounts")
+        names = [load_settings(ServiceSettings, None, {}, {"region": each}).region for each in regions.split(",")]
+        run_local_fleet(settings, list(dict.fromkeys(names)), zones or 3, click.echo, shows_secret=shows_secret)
+    elif zones is not None:
+        raise click.UsageError("--zones requires --regions")
+    elif settings.fleet_host:
+        from deploy.control.fleet.host import FleetHost
+
+        run_service(settings, click.echo, shows_secret=shows_secret, fleet_of=FleetHost)
+    else:
+        run_service(settings, click.echo, shows_secret=shows_secret)

@@ -1,0 +1,184 @@
+"""Runs the hosts of a fleet as separate processes on loopback, so that each can be killed, frozen or wiped."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import psutil
+import psycopg
+
+from deploy.control.fleet.commands import STATUS, FleetStatus, ask
+from deploy.control.fleet.identity import read_host
+from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.local import free_ports
+from loadtest.target import foreign_environment
+from tests.deploy.control.service.aws import Dsql, Service
+
+EAST, OHIO, WEST = "us-east-1", "us-east-2", "us-west-2"
+Described = dict[str, Any]
+
+
+def until(condition: Callable[[], object]) -> None:
+    """Wait until a condition holds. The test's timeout is the only limit."""
+    while not condition():
+        time.sleep(0.2)
+
+
+def boreal(*words: object, status: int = 0) -> str:
+    command = [sys.executable, "-m", "deploy.cli", *map(str, words)]
+    result = subprocess.run(command, env=foreign_environment(), capture_output=True, text=True)
+    assert result.returncode == status, result.stdout + result.stderr
+    return result.stdout + result.stderr
+
+
+class Fleet:
+    """One host for each of `regions`, numbered from 0. `services` has those that run."""
+
+    def __init__(self, directory: Path, *regions: str, **settings: object) -> None:
+        self.root, self.regions, self.services = directory, regions, dict[int, Service]()
+        ports = free_ports(len(regions))
+        shared = {"fleet_host": "127.0.0.1", "fleet_seeds": [f"127.0.0.1:{port}" for port in ports[:2]], **settings}
+        for number, region in enumerate(regions):
+            own = {**shared, "region": region, "fleet_port": ports[number], "data_directory": str(self.data(number))}
+            lines = [f"{name} = {msgspec.json.encode(value).decode()}\n" for name, value in own.items()]
+            self.config(number).write_text("".join(lines))
+        boreal("fleet", "init", "--config", self.config(0))
+        self._key = (self.data(0) / "fleet.key").read_bytes()
+
+    def __enter__(self) -> Fleet:
+        try:
+            self.start(*range(len(self.regions)))
+            self.settle()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill(*self.services)
+
+    def data(self, number: int) -> Path:
+        return self.root / str(number) / "service"
+
+    def config(self, number: int) -> Path:
+        return self.root / f"{number}.toml"
+
+    def name(self, number: int) -> str:
+        return read_host(self.data(number)).name
+
+    def start(self, *numbers: int) -> None:
+        def start(number: int) -> None:
+            self.data(number).mkdir(parents=True, exist_ok=True)
+            (self.data(number) / "fleet.key").write_bytes(self._key)
+            self.services[number] = Service(self.data(number).parent, "--config", str(self.config(number)))
+
+        with ThreadPoolExecutor(len(numbers)) as threads:
+            list(threads.map(start, numbers))
+
+    def stop(self, number: int) -> None:
+        self.services.pop(number).__exit__()
+
+    def kill(self, *numbers: int) -> None:
+        for number in numbers:
+            self.services[number].kill()
+            self.stop(number)
+
+    def destroy(self, number: int) -> None:
+        self.kill(number)
+        until(lambda: shutil.rmtree(self.data(number), ignore_errors=True) or not self.data(number).exists())
+
+    @contextlib.contextmanager
+    def frozen(self, number: int) -> Iterator[None]:
+        service = self.services.pop(number)
+        processes = [parent := psutil.Process(service.pid), *parent.children(recursive=True)]
+        try:
+            for each in processes:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    each.suspend()
+            yield
+        finally:
+            for each in processes:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    each.resume()
+            self.services[number] = service
+
+    def status(self) -> FleetStatus:
+        while True:
+            with contextlib.suppress(Unavailable):  # the handshake times out on a busy machine
+                return ask(self.data(min(self.services)), STATUS, True)
+            time.sleep(0.2)
+
+    def settle(self) -> None:
+        until(lambda: not self.status().problems)
+
+    def hosts_of(self, identifier: str) -> set[int]:
+        """Return the running hosts that have a member of a cluster's journal."""
+        [found] = [each for each in self.status().placements if identifier in [slot.cluster for slot in each.slots]]
+        names = {node.host for node in found.nodes if node.state == "member"}
+        return {number for number in self.services if self.name(number) in names}
+
+    def nodes_of(self, cluster: Described) -> list[tuple[int, str]]:
+        """Return the host and the state of each node of a single-region cluster, oldest first. The hosts must run."""
+        [found] = [each for each in self.status().placements if each.key == cluster["identifier"]]
+        numbers = {self.name(number): number for number in self.services}
+        return [(numbers[node.host], node.state) for node in found.nodes]
+
+    def drain(self, name: str) -> None:
+        boreal("fleet", "drain", name, "--data", self.data(min(self.services)))
+
+    def branch(self, source: Described) -> Described:
+        point = {"sourceClusterIdentifier": source["identifier"]}
+        return dict(self.client(parameter_validation=False).create_cluster(source={"pointInTime": point}))
+
+    @contextlib.contextmanager
+    def branches_blocked(self, number: int, source: Described) -> Iterator[None]:
+        """Take the lock on a member's list of branches, for which each new branch waits."""
+        with contextlib.ExitStack() as closing:
+            descriptor = os.open(self.data(number) / "clusters" / source["identifier"] / "data", os.O_RDONLY)
+            closing.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            yield
+
+    def sleep(self) -> None:
+        """Wait until only the system cluster has processes."""
+        pattern = f"clusters/{'?' * 26}*/wake-at"
+        until(lambda: not any(any(self.data(number).glob(pattern)) for number in self.services))
+
+    def client(self, region: str = EAST, number: int | None = None, **options: Any) -> Dsql:
+        return self.services[min(self.services) if number is None else number].client(region_name=region, **options)
+
+    def pair(self, **members: object) -> tuple[Described, Described]:
+        """Create a cluster in `EAST` and `OHIO` with a witness in `WEST`, in the way of AWS's samples."""
+        east, ohio, witness = self.client(EAST), self.client(OHIO), {"witnessRegion": WEST}
+        members = {"deletionProtectionEnabled": False, **members}
+        first = east.create_cluster(multiRegionProperties=witness, **members)
+        second = ohio.create_cluster(multiRegionProperties={**witness, "clusters": [first["arn"]]}, **members)
+        east.update_cluster(
+            identifier=first["identifier"], multiRegionProperties={**witness, "clusters": [second["arn"]]}
+        )
+        return first, second
+
+    def connect(self, number: int, cluster: Described, **options: Any) -> psycopg.Connection[tuple[Any, ...]]:
+        dsql = self.client(cluster["arn"].split(":")[3], number, **options)
+        return self.services[number].connect(cluster, dsql.generate_db_connect_admin_auth_token(cluster["endpoint"]))
+
+    def run(self, number: int, cluster: Described, statement: str) -> list[tuple[Any, ...]]:
+        """Run a statement through a host. Retry while the cluster has no leader, as happens on a busy machine."""
+        while True:
+            try:
+                with self.connect(number, cluster) as connection:
+                    cursor = connection.execute(statement.encode())
+                    return cursor.fetchall() if cursor.description else []
+            except (psycopg.errors.CannotConnectNow, psycopg.errors.SerializationFailure):
+                time.sleep(0.2)

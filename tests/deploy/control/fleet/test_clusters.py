@@ -1,0 +1,224 @@
+"""Multi-region clusters through AWS's client, on a fleet with one host in each of three regions."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
+
+import psycopg
+import pytest
+from click.testing import CliRunner
+
+from deploy.control.fleet.identity import read_host
+from deploy.tools.cli.main import main
+from journal.configuration import Peer
+from journal.remote.channel import Endpoint
+from journal.runtime.host import real_environment
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.control.service.aws import QUICKLY, refused
+from tests.soak import soak
+
+pytestmark = [pytest.mark.xdist_group("fleet"), pytest.mark.timeout(600)]
+INVALID = "ValidationException"
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
+    with Fleet(tmp_path_factory.mktemp("fleet"), EAST, OHIO, WEST, idle_seconds=0.3) as started:
+        yield started
+
+
+def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:
+    east, ohio = fleet.client(EAST, 2), fleet.client(OHIO, 1)
+    first, second = fleet.pair()
+    one, other = {"identifier": first["identifier"]}, {"identifier": second["identifier"]}
+    assert (first["status"], second["status"]) == ("PENDING_SETUP", "PENDING_SETUP")
+    ohio.get_waiter("cluster_active").wait(**other, WaiterConfig=QUICKLY)
+    properties = {"witnessRegion": WEST, "clusters": [first["arn"], second["arn"]]}
+    assert east.get_cluster(**one)["multiRegionProperties"] == properties
+    refused("ResourceNotFoundException", "does not exist", east.get_cluster, **other)
+    assert first["arn"] not in [each["arn"] for each in ohio.list_clusters()["clusters"]]
+    east.update_cluster(**one, multiRegionProperties=properties)
+    refused(INVALID, "only while", east.update_cluster, **one, multiRegionProperties={**properties, "clusters": []})
+
+    fleet.run(0, first, "CREATE TABLE t AS SELECT 1 AS id")
+    fleet.sleep()
+    fleet.run(1, second, "INSERT INTO t VALUES (2)")
+    assert fleet.run(2, first, "SELECT sum(id), host(inet_client_addr()) FROM t") == [(3, "127.0.0.1")]
+
+    assert east.delete_cluster(**one)["status"] == "PENDING_DELETE"
+    assert east.update_cluster(**one, deletionProtectionEnabled=True)["status"] == "ACTIVE"
+    assert ohio.delete_cluster(**other)["status"] == "PENDING_DELETE"
+    assert fleet.run(1, second, "SELECT count(*) FROM t") == [(2,)]
+    east.update_cluster(**one, deletionProtectionEnabled=False)
+    assert east.delete_cluster(**one)["status"] == "DELETING"
+    ohio.get_waiter("cluster_not_exists").wait(**other, WaiterConfig=QUICKLY)
+    until(lambda: not any(any(fleet.root.glob(f"*/*/clusters/{each['identifier']}*")) for each in (first, second)))
+
+
+def test_the_command_line_reaches_every_region(fleet: Fleet) -> None:
+    def run(*words: str, status: int = 0) -> str:
+        result = CliRunner().invoke(main, ["service", *words, "--data", str(fleet.data(0))], catch_exceptions=False)
+        assert result.exit_code == status, result.output
+        return result.output
+
+    _, second = fleet.pair()
+    name = second["identifier"]
+    fleet.run(1, second, "CREATE TABLE t AS SELECT 7")
+    assert "--region" in run("get-cluster", name, status=1)
+    assert name in run("list-clusters", "--region", OHIO)
+    assert second["endpoint"] in run("get-cluster", second["arn"], "--region", EAST)
+    assert run("sql", second["endpoint"], "--plain", "-c", "TABLE t") == "7\n"
+    assert "boreal fleet status ID" in boreal("sql", "--data", fleet.data(0) / "clusters" / name / "data", status=1)
+
+
+def test_http_is_relayed(fleet: Fleet) -> None:
+    first, _ = fleet.pair()
+    fleet.run(0, first, "SELECT 1")
+    witness, token = fleet.services[2].addresses, fleet.client().generate_db_connect_admin_auth_token(first["endpoint"])
+    context = ssl.create_default_context(cafile=witness.ca_file)
+    headers = {"Neon-Connection-String": "postgresql://admin@host/postgres", "Authorization": f"Bearer {token}"}
+    with closing(HTTPConnection(first["endpoint"])) as connection:
+        plain = socket.create_connection((witness.pg_address, witness.pg_port), source_address=("127.0.0.2", 0))
+        connection.sock = context.wrap_socket(plain, server_hostname=connection.host)
+        connection.request("POST", "/sql", '{"query": "SELECT host(inet_client_addr())"}', headers)
+        assert json.load(connection.getresponse())["rows"] == [{"host": "127.0.0.2"}]
+    with pytest.raises(psycopg.OperationalError, match="access denied"):  # only the cluster checks passwords
+        psycopg.connect(
+            host="localhost",
+            port=witness.pg_port,
+            password="wrong",
+            sslmode="require",
+            options=f"-c amzn-cluster-id={first['identifier']}",
+        )
+
+
+def test_three_peers_need_no_witness(fleet: Fleet) -> None:
+    clients = [fleet.client(region, number) for number, region in enumerate(fleet.regions)]
+    clusters = [each.create_cluster(multiRegionProperties={"multiRegionEnabled": True}) for each in clients]
+    with pytest.raises(psycopg.OperationalError, match="status is PENDING_SETUP"):
+        fleet.connect(1, clusters[0])
+    peers = {"multiRegionProperties": {"clusters": [each["arn"] for each in clusters]}}
+    with ThreadPoolExecutor() as threads:
+        list(
+            threads.map(
+                lambda dsql, each: dsql.update_cluster(identifier=each["identifier"], **peers), clients, clusters
+            )
+        )
+    fleet.run(2, clusters[2], "CREATE TABLE t AS SELECT 7")
+    assert fleet.run(0, clusters[0], "TABLE t") == [(7,)]
+
+
+def test_requests_that_cannot_be_met(fleet: Fleet) -> None:
+    east, ohio = fleet.client(EAST), fleet.client(OHIO)
+    refused(INVALID, "needs hosts in 3 zones", east.create_cluster)
+    pending = east.create_cluster(multiRegionProperties={"witnessRegion": WEST})["arn"]
+    for text, properties in {
+        "is required": {},
+        "3 different regions": {"witnessRegion": OHIO},
+        "no host in eu-west-1": {"witnessRegion": "eu-west-1"},
+        "another witnessRegion": {"clusters": [pending]},
+        "is not a cluster": {"witnessRegion": WEST, "clusters": [pending.replace(EAST, WEST)]},
+        "must be PENDING_SETUP": {"witnessRegion": WEST, "clusters": [fleet.pair()[0]["arn"]]},
+    }.items():
+        refused(INVALID, text, ohio.create_cluster, multiRegionProperties=properties)
+    joining = {"multiRegionProperties": {"witnessRegion": WEST, "clusters": [pending]}}
+    foreign = fleet.client(OHIO, key=fleet.services[0].new_key(account="1" * 12))
+    refused(INVALID, "is not a cluster of account", foreign.create_cluster, **joining)
+    limited = fleet.client(OHIO, key=fleet.services[0].new_key(actions=["dsql:CreateCluster", "dsql:Put*"]))
+    refused("AccessDeniedException", "AddPeerCluster", limited.create_cluster, **joining)
+    refused("InvalidSignatureException", "valid region", fleet.client("eu-west-1").list_clusters)
+
+
+def test_calls_on_different_hosts_are_serializable(fleet: Fleet) -> None:
+    clients = [fleet.client(EAST, number) for number in range(3)]
+    request = {"multiRegionProperties": {"witnessRegion": WEST}, "clientToken": "once"}
+    with ThreadPoolExecutor() as threads:
+        [arn] = set(threads.map(lambda dsql: dsql.create_cluster(**request)["arn"], clients))
+        list(threads.map(lambda n: clients[n % 3].tag_resource(resourceArn=arn, tags={str(n): ""}), range(12)))
+    assert len(clients[1].list_tags_for_resource(resourceArn=arn)["tags"]) == 12
+
+
+def test_keys_and_policies_reach_every_host(fleet: Fleet) -> None:
+    first, second = fleet.pair()
+    key_id = json.loads(boreal("access-key", "create", "app", "--json", "--data", fleet.data(2)).split("\n")[0])["id"]
+    until(lambda: fleet.services[1].keys.find(key_id))
+    key = fleet.services[1].keys.find(key_id)
+    assert key is not None
+    fleet.connect(1, second, key=key).close()
+    assert key.secret not in boreal("sql", "--data", fleet.data(0) / "clusters/system/data", "-c", "TABLE records")
+    boreal("access-key", "revoke", key_id, "--data", fleet.data(0))
+    with pytest.raises(psycopg.OperationalError, match="access denied"):
+        fleet.connect(1, second, key=key)
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnectAdmin", "Resource": "*"}
+    deny["Condition"] = {"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [deny]})
+    fleet.client(EAST, 1).put_cluster_policy(identifier=first["identifier"], policy=policy)
+    with pytest.raises(psycopg.OperationalError, match="access denied"):
+        fleet.connect(2, first)
+    fleet.connect(2, second).close()
+    with pytest.raises(psycopg.OperationalError, match="does not exist"):
+        fleet.connect(0, first | {"endpoint": first["endpoint"].replace(first["identifier"], "system")})
+
+
+def test_a_relayed_client_moves_large_values_and_cancels(fleet: Fleet) -> None:
+    first, _ = fleet.pair()
+    with fleet.connect(2, first) as connection:
+        assert connection.execute("SELECT %s::text", [text := "x" * 5_000_000]).fetchone() == (text,)
+        done = threading.Event()
+        canceling = threading.Thread(target=until, args=[lambda: connection.cancel() or done.is_set()])
+        canceling.start()
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            connection.execute("SELECT pg_sleep(1000)")
+        done.set()
+        canceling.join()
+
+
+def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -> None:
+    first, _ = fleet.pair()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.load_cert_chain(fleet.data(0) / "clusters" / first["identifier"] / "peer.key")
+    [system] = [each.journal for each in fleet.status().placements if each.key == "system"]
+
+    async def connect(cluster: str, server_name: str) -> None:
+        endpoint = Endpoint(real_environment(), cluster, "node-1", "", None, context)
+        await endpoint.connect(Peer("node-1", f"{server_name}@127.0.0.1", read_host(fleet.data(0)).port))
+        await endpoint.close()
+
+    with fleet.connect(0, first) as connection, connection.transaction():
+        asyncio.run(connect(first["identifier"], f"{first['identifier']}-1"))
+    for names in (("fleet", "host"), (system, f"{system}-1")):
+        with pytest.raises((ConnectionResetError, ssl.SSLError)):  # a refused hello would be ConnectionRefusedError
+            asyncio.run(connect(*names))
+
+
+@soak
+def test_a_copy_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
+    sources, copies, clients = fleet.pair(), [], [fleet.client(EAST), fleet.client(OHIO)]
+    fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
+    target = {"timestamp": time.time()}
+    for dsql, source in zip(clients, sources, strict=True):
+        copies.append(
+            dsql.create_cluster(
+                source={"pointInTime": {"sourceClusterIdentifier": source["identifier"], "target": target}},
+                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in copies]},
+                deletionProtectionEnabled=bool(copies),
+            )
+        )
+    clients[0].update_cluster(
+        identifier=copies[0]["identifier"], multiRegionProperties={"clusters": [copies[1]["arn"]]}
+    )
+    with contextlib.suppress(clients[0].exceptions.ValidationException):  # unless the copy has already finished
+        clients[0].delete_cluster(identifier=copies[0]["identifier"])
+    clients[1].get_waiter("cluster_active").wait(identifier=copies[1]["identifier"], WaiterConfig=QUICKLY)
+    assert fleet.run(1, copies[1], "TABLE t") == [(1,)]

@@ -1,0 +1,200 @@
+"""Clusters of real fleets grow and shrink under Locust without a failed transaction, and survive faults while grown."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+import urllib3
+from psycopg.conninfo import make_conninfo
+
+from deploy.control.fleet.commands import DRAIN, ask
+from deploy.control.fleet.state import Node
+from frontend.wire.cancellation import NODE_SHIFT
+from journal.proposals.transaction_ids import LEASED_NODES
+from loadtest.target import foreign_environment
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet
+from tests.soak import soak
+
+pytestmark = [soak, pytest.mark.timeout(900)]
+
+SETTINGS = {
+    "idle_seconds": 2,
+    "grow_seconds": 2,
+    "shrink_seconds": 5,
+    "gateways_max": 2,
+    "cluster_settings.slice_ms_max": 1000,  # on a slow machine, forked workers would take the load
+    "storage_node_bytes": 2 << 20,
+    "cluster_settings.range_bytes_max": 1 << 20,
+}
+
+
+class Shop:
+    """A cluster with the tables of `locustfile.py`."""
+
+    def __init__(self, fleet: Fleet, cluster: Described) -> None:
+        self.fleet, self.cluster, self.began = fleet, cluster, time.monotonic()
+        self.run("CREATE TABLE item (id int PRIMARY KEY, name text); CREATE TABLE sale (id uuid PRIMARY KEY, pid int)")
+        self.run("INSERT INTO item SELECT g, g FROM generate_series(1, 1000) g")
+
+    def run(self, statement: str) -> list[tuple[Any, ...]]:
+        return self.fleet.run(min(self.fleet.services), self.cluster, statement)
+
+    def fill(self) -> None:
+        self.run("CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 2600) g")
+
+    def extras(self, role: str = "", state: str = "member") -> list[Node]:
+        nodes = [node for each in self.fleet.status().placements for node in each.extras]
+        return [node for node in nodes if not role or (node.slot.role, node.state) == (role, state)]
+
+    def host_of(self, node: Node) -> int:
+        return next(number for number in self.fleet.services if self.fleet.name(number) == node.host)
+
+    def wait(self, what: str, condition: Callable[[], object]) -> None:
+        while not condition():
+            time.sleep(2)
+        print(f"{time.monotonic() - self.began:.0f} s: {what}", flush=True)
+
+    def used_gateway_count(self) -> int:
+        return sum(number in LEASED_NODES for (number,) in self.run(f"SELECT DISTINCT pid >> {NODE_SHIFT} FROM sale"))
+
+    def gateway_session(self) -> psycopg.Connection[tuple[Any, ...]]:
+        while (session := self.fleet.connect(0, self.cluster)).info.backend_pid >> NODE_SHIFT not in LEASED_NODES:
+            session.close()
+        return session
+
+    @contextlib.contextmanager
+    def load(self, user_count: int, pause_seconds: float = 0.0) -> Iterator[None]:
+        """Run Locust, and check that nothing has failed or was retried, and that every commit is there."""
+        number = min(self.fleet.hosts_of(self.cluster["identifier"]))  # a relay could be the bottleneck
+        addresses, host = self.fleet.services[number].addresses, self.cluster["endpoint"]
+        token = self.fleet.client().generate_db_connect_admin_auth_token(host)
+        target = make_conninfo(
+            "user=admin dbname=postgres", host=host, hostaddr=addresses.pg_address, port=addresses.pg_port
+        )
+        command = [sys.executable, "-m", "locust", "-f", str(Path(__file__).with_name("locustfile.py")), "-H", target]
+        command += f"--headless --only-summary --stop-timeout 60 -r 4 -u {user_count}".split()
+        environment = foreign_environment() | {"PGPASSWORD": token, "PAUSE_SECONDS": str(pause_seconds)}
+        keys, log = (self.fleet.root / f"locust-{user_count}.{suffix}" for suffix in ("keys", "log"))
+        with (
+            keys.open("w") as output,
+            log.open("w") as errors,
+            subprocess.Popen(command, env=environment, stdout=output, stderr=errors) as locust,
+        ):
+            try:
+                yield
+            finally:
+                locust.terminate()
+        summary = log.read_text()
+        print(*[line for line in summary.splitlines() if line.startswith("SQL")][:1])
+        assert (locust.returncode, "RETRY" in summary, "Traceback" in summary) == (0, False, False), summary
+        assert set() < set(keys.read_text().split()) <= {key for (key,) in self.run("SELECT id::text FROM sale")}
+
+    def check_shrunk(self) -> None:
+        self.wait("members alone", lambda: not self.extras())
+        self.fleet.sleep()
+        self.wait("asleep", lambda: not list(self.fleet.root.glob("*/service/clusters/*-1???")))
+        assert self.run("TABLE sys.ranges") == []
+
+
+def test_rising_and_falling_load(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, OHIO, WEST, **SETTINGS) as fleet:
+        shop = Shop(fleet, fleet.pair()[0])
+        fleet.sleep()
+        shop.wait("asleep", lambda: not shop.extras())
+        with shop.load(1, pause_seconds=1.0):
+            with shop.load(24):
+                shop.wait("storage nodes", lambda: len(shop.extras("storage")) == 2)
+                shop.wait("two gateways commit", lambda: shop.used_gateway_count() >= 2)
+                assert [fleet.regions[shop.host_of(node)] for node in shop.extras()] == [EAST] * 4
+                session = shop.gateway_session()
+            with session:
+                session.execute("CREATE TEMPORARY TABLE kept AS SELECT 1; LISTEN news")
+                shop.wait("one gateway waits", lambda: not shop.extras("gateway") and len(shop.extras()) == 3)
+                shop.run("NOTIFY news")
+                assert len(list(session.notifies(stop_after=1))) == 1
+                assert session.execute("SELECT count(*) FROM kept, item").fetchone() == (1000,)
+            shop.wait("shrunk under light load", lambda: not shop.extras())
+            shop.fill()
+            shop.wait("large", lambda: len(shop.extras("storage")) == 3)
+            assert sorted(map(shop.host_of, shop.extras())) == [0, 1, 2]
+        fleet.sleep()
+        assert len(shop.extras("storage")) == 3
+        assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
+        shop.run("DROP TABLE bulk")
+        shop.check_shrunk()
+
+
+def test_faults_of_a_grown_cluster(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST, OHIO, WEST, **SETTINGS, host_lost_seconds=15) as fleet:
+        shop = Shop(fleet, fleet.pair()[0])
+        shop.fill()
+        shop.wait("growing", lambda: shop.run("SELECT 1") and shop.extras())  # a sleeping cluster does not grow
+        fleet.kill(*fleet.services)
+        fleet.start(*range(5))
+        shop.wait("grown after a crash", lambda: len(shop.extras("storage")) == 3)
+        with shop.load(24):
+            shop.wait("a gateway", lambda: shop.extras("gateway"))
+            session = shop.gateway_session()
+
+        def is_replaced(old: Node) -> bool:
+            return old.number not in [node.number for node in shop.extras()] and len(shop.extras("storage")) == 3
+
+        with session:
+            shop.wait("one gateway waits", lambda: not shop.extras("gateway") and len(shop.extras()) == 4)
+            [gateway] = shop.extras("gateway", "leaving")
+            drained = next(node for node in shop.extras() if node.slot.region == EAST and node.host != gateway.host)
+            ask(fleet.data(0), DRAIN, (drained.host, True))
+            query = "SELECT count(repeat) FROM bulk"
+            shop.wait("moved off a draining host", lambda: session.execute(query) and is_replaced(drained))
+            assert session.execute(query).fetchone() == (2600,)
+            fleet.settle()
+            ask(fleet.data(0), DRAIN, (drained.host, False))
+            silent, grown = (shop.host_of(drained), 4), shop.extras()  # both journals keep their quorum
+            fleet.kill(*silent)
+            shop.wait("paused", lambda: "paused" in str(fleet.status().problems))
+        fleet.sleep()
+        for _ in range(10):
+            assert shop.run(query) == [(2600,)]
+            time.sleep(1)
+        assert shop.extras() == grown
+        fleet.sleep()
+        fleet.start(*silent)
+        shop.wait("no gateway after the pause", lambda: len(shop.extras()) == 3)
+        fleet.sleep()
+        lost = next(node for node in shop.extras() if node.slot.region == EAST)
+        fleet.destroy(shop.host_of(lost))
+        shop.wait("replaced after a loss", lambda: is_replaced(lost))
+        fleet.settle()
+        assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
+        shop.run("DROP TABLE bulk")
+        shop.check_shrunk()
+
+
+def test_a_single_region_cluster_is_branched_and_deleted_while_grown(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST, **SETTINGS, profile="postgres") as fleet:
+        shop = Shop(fleet, fleet.client().create_cluster(deletionProtectionEnabled=False))
+        identifier = shop.cluster["identifier"]
+        with shop.load(24):
+            shop.wait("a gateway commits", shop.used_gateway_count)
+            gateway, session = shop.extras("gateway")[0], shop.gateway_session()
+            service = fleet.services[shop.host_of(gateway)]
+            headers = urllib3.make_headers(basic_auth=f"{service.key.id}:{service.key.secret}")
+            with urllib3.PoolManager() as http:
+                metrics = http.request("GET", f"{service.addresses.api_url}/metrics", headers=headers).data.decode()
+            assert f'boreal_cluster_awake{{cluster="{identifier}",gateway="{gateway.name}"}} 1' in metrics
+        with contextlib.closing(session):
+            dsql = fleet.client(parameter_validation=False)
+            branch = dsql.create_cluster(source={"pointInTime": {"sourceClusterIdentifier": identifier}})
+            shop.wait("branched", lambda: dsql.get_cluster(identifier=branch["identifier"])["status"] != "CREATING")
+            assert fleet.run(0, branch, "SELECT count(*) FROM sale") == shop.run("SELECT count(*) FROM sale")
+            assert fleet.run(0, branch, "TABLE sys.ranges") == []
+            dsql.delete_cluster(identifier=identifier)
+            shop.wait("erased", lambda: not list(tmp_path.glob(f"*/service/clusters/{identifier}*")))

@@ -1,0 +1,68 @@
+"""Clients that do not read cannot hold a host's memory and its places for relayed connections.
+
+Method: run the relay's copying between socket pairs, of which the test plays the other ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from typing import Any
+from unittest.mock import AsyncMock, Mock
+
+import msgspec
+import pytest
+
+from deploy.control.fleet import relay
+from deploy.control.service.channel import Client
+from deploy.control.service.settings import ServiceSettings
+from journal.frames import write_frame
+
+
+@pytest.mark.timeout(120)
+def test_stalled_connections_displace_those_of_their_own_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(relay, "descriptor_limit", lambda: 64)  # 8 connections, of which 4 may be stalled
+
+    async def attack(stack: contextlib.ExitStack) -> None:
+        async def hand_over(_: str, end: socket.socket, __: Client) -> None:
+            stack.enter_context(end.dup())
+
+        others: list[Any] = [Mock(), Mock(), Mock(), Mock(), Mock(hand_over=AsyncMock(side_effect=hand_over))]
+        host, tasks = relay.Relay(ServiceSettings(), *others, Mock(), Mock()), []
+        host.caught_up.set()
+        for address in ["10.0.0.1"] + 5 * ["10.0.0.2"]:
+            near, far = [await asyncio.open_connection(sock=each) for each in socket.socketpair()]
+            stack.callback(far[1].transport.abort)
+            write_frame(far[1], msgspec.msgpack.encode(("host", "cluster", Client(address, 1, "https"))))
+            far[1].write(bytes(8 << 20))
+            tasks.append(asyncio.create_task(host.serve(*near)))
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        assert not tasks[0].done()
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+    async def run() -> None:
+        with contextlib.ExitStack() as stack:
+            await attack(stack)
+
+    asyncio.run(run())
+
+
+def test_a_restarted_host_takes_no_relayed_client_before_it_knows_of_revocations() -> None:
+    async def run() -> None:
+        hand_over = AsyncMock()
+        others: list[Any] = [Mock(), Mock(), Mock(), Mock(), Mock(hand_over=hand_over), Mock(), Mock()]
+        host = relay.Relay(ServiceSettings(), *others)
+        near, far = [await asyncio.open_connection(sock=each) for each in socket.socketpair()]
+        with contextlib.closing(far[1]):
+            write_frame(far[1], msgspec.msgpack.encode(("host", "cluster", Client("10.0.0.1", 1, "tls"))))
+            serving = asyncio.create_task(host.serve(*near))
+            await asyncio.sleep(0.1)
+            hand_over.assert_not_called()
+            host.caught_up.set()
+            await serving
+            hand_over.assert_awaited_once()
+
+    asyncio.run(run())

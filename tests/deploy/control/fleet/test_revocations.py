@@ -1,0 +1,117 @@
+"""A revoked key or a Deny takes effect on every connected host, also on one that is busy or cannot write."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import json
+import os
+import resource
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import psycopg
+import pytest
+from msgspec.structs import replace
+
+from deploy.control.fleet.nodes import LocalNodes
+from deploy.control.fleet.state import Host, Node, Placement, Slot, State
+from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.clusters import Cluster, ClusterStore
+from deploy.control.service.settings import ServiceSettings
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.control.service.aws import refused
+from tests.soak import soak
+
+pytestmark = pytest.mark.timeout(900)
+DENY = json.dumps({"Statement": {"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnect*", "Resource": "*"}})
+
+
+@soak
+def test_the_deletions_of_another_account_do_not_delay_a_deny(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST) as fleet, contextlib.ExitStack() as sessions:
+        key = fleet.services[0].new_key(account="111111111111")
+        until(lambda: all(each.keys.find(key.id) for each in fleet.services.values()))
+        other, victim = fleet.client(key=key), fleet.client().create_cluster()
+        fleet.run(0, victim, "SELECT")
+        deleted = [other.create_cluster(deletionProtectionEnabled=False) for _ in range(4)]
+        for cluster in deleted:  # an open transaction makes each node drain for as long as it may
+            sessions.enter_context(contextlib.closing(fleet.connect(0, cluster, key=key))).execute("BEGIN")
+        for cluster in deleted:
+            other.delete_cluster(identifier=cluster["identifier"])
+        fleet.client().put_cluster_policy(identifier=victim["identifier"], policy=DENY)
+        with pytest.raises(psycopg.OperationalError, match="access denied"):
+            fleet.connect(0, victim).close()
+        until(lambda: not any(any(tmp_path.glob(f"*/*/clusters/{each['identifier']}*")) for each in deleted))
+
+
+@soak
+def test_a_host_that_cannot_store_a_deny_takes_no_clients(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST) as fleet:
+        _, cluster = fleet.pair()
+        fleet.run(1, cluster, "SELECT")
+        earlier = resource.prlimit(fleet.services[1].pid, resource.RLIMIT_FSIZE, (0, resource.RLIM_INFINITY))
+        fleet.client(OHIO).put_cluster_policy(identifier=cluster["identifier"], policy=DENY)
+        for number in (0, 1):
+            with pytest.raises(psycopg.OperationalError, match="no host of the cluster"):
+                fleet.connect(number, cluster).close()
+        assert any("cannot store" in each for each in fleet.status().problems)
+        resource.prlimit(fleet.services[1].pid, resource.RLIMIT_FSIZE, earlier)
+        fleet.settle()
+        with pytest.raises(psycopg.OperationalError, match="access denied"):
+            fleet.connect(1, cluster).close()
+
+
+@soak
+def test_the_api_refuses_a_revoked_key_that_its_host_still_has(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST) as fleet, contextlib.ExitStack() as closing:
+        key = fleet.services[0].new_key()
+        until(lambda: fleet.services[1].keys.find(key.id))
+        closing.callback(os.close, directory := os.open(fleet.data(1), os.O_RDONLY))
+        fcntl.flock(directory, fcntl.LOCK_EX)  # the host cannot replace its file of keys
+        boreal("access-key", "revoke", key.id, "--data", fleet.data(0))
+        dsql = fleet.client(EAST, 1, key=key)
+        refused("UnrecognizedClientException", "", dsql.list_clusters)
+        refused("UnrecognizedClientException", "", dsql.create_cluster, multiRegionProperties={"witnessRegion": WEST})
+
+
+@soak
+def test_a_host_whose_write_of_the_keys_hangs_takes_no_clients(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST) as fleet, contextlib.ExitStack() as closing:
+        key = fleet.services[0].new_key()
+        until(lambda: fleet.services[1].keys.find(key.id))
+        cluster = fleet.client().create_cluster()
+        fleet.run(1, cluster, "SELECT")
+        closing.callback(os.close, directory := os.open(fleet.data(1), os.O_RDONLY))
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        boreal("access-key", "revoke", key.id, "--data", fleet.data(0))
+        until(lambda: fleet.status().problems)
+        with pytest.raises(psycopg.OperationalError):
+            fleet.connect(1, cluster, key=key).close()
+
+
+def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path) -> None:
+    settings, name = ServiceSettings(data_directory=str(tmp_path)), "a" * 26
+    settings.fleet_key_file.write_text("00" * 32)
+    cluster = Cluster(identifier=name, account="0" * 12, placement=name)
+    member, gateway = Node(1, "host", Slot(EAST, "full", name)), Node(1001, "host", Slot(EAST, "gateway", name))
+    store, supervisor = ClusterStore(settings), Mock(demanded=(), remove=AsyncMock())
+    links, tasks = Mock(present={}), Tasks()
+    links.name = "host"
+
+    async def run(state: State) -> None:
+        state.hosts["host"] = Host(name="host", region=EAST, zone="a", address="127.0.0.1", port=7400)
+        state.clusters[name], state.placements[name] = cluster, Placement(name, (member.slot,), (member, gateway))
+        nodes = LocalNodes(settings, Mock(state=state), links, Mock(spawn=tasks.spawn), store, supervisor, Mock())
+        await nodes._apply()
+        (store.directory(name) / "policy.json.tmp").mkdir()  # the member's record cannot be written
+        state.clusters[name] = replace(cluster, policy=DENY)
+        nodes._stale.add(name)
+        with pytest.raises(IsADirectoryError):
+            await nodes._apply()
+        await asyncio.sleep(0)
+        assert {call.args[0] for call in supervisor.remove.mock_calls} == {member.identifier, gateway.identifier}
+
+    with contextlib.closing(State(tmp_path, bytes(32))) as state:
+        asyncio.run(run(state))

@@ -1,0 +1,106 @@
+"""The scaling policy, stepped once a simulated second against nodes that do immediately what the placement says."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from deploy.control.fleet.placement import Capacity
+from deploy.control.fleet.scaling import BUILDS_MAX, Conditions, Scaler
+from deploy.control.fleet.state import Node, Placement, Slot
+from deploy.control.service.channel import NodeLoad, StorageState
+from deploy.control.service.settings import ServiceSettings
+from tests.deploy.control.fleet.test_placement import HOSTS
+
+SLOT = Slot("e", "full", "shop")
+GIB = 1 << 30
+
+
+class Region:
+    """A cluster with one member in the region `e`, whose clients need `cores` in all."""
+
+    def __init__(self, **settings: Any) -> None:
+        self.settings = ServiceSettings(grow_seconds=3, shrink_seconds=10, storage_node_bytes=10 * GIB, **settings)
+        self.scaler, self.placement = Scaler(self.settings, SLOT), Placement("shop", (SLOT,), (Node(1, "ea1", SLOT),))
+        self.now = self.cores = self.size_bytes = self.staying_count = self.build_count = 0
+        self.client_count, self.free_bytes, self.uses_columns, self.is_built = 10, 1000 * GIB, False, True
+        self.unwanted, self.silent = set[str](), set[str]()
+
+    def nodes(self, role: str) -> list[Node]:
+        return [node for node in self.placement.extras if node.slot.role == role]
+
+    def load_of(self, node: Node) -> NodeLoad:
+        busy = min(self.cores / (1 + sum(each.state == "member" for each in self.nodes("gateway"))), 1)
+        clients = self.staying_count if node.state == "leaving" else self.client_count
+        return NodeLoad(busy, clients, node.host not in self.silent, clients, uses_columns=self.uses_columns)
+
+    def run(self, seconds: int = 100, **changes: object) -> tuple[int, int]:
+        """Return the numbers of (gateways, storage nodes) after this time."""
+        vars(self).update(changes)
+        up = dict.fromkeys(HOSTS.keys() - self.silent, self.free_bytes)
+        capacity = Capacity(HOSTS, dict.fromkeys(HOSTS, 0), up.keys() - self.unwanted, self.unwanted)
+        for _ in range(seconds):
+            self.now += 1
+            storage = {
+                node.name: StorageState(int(node.state != "leaving"), is_complete=self.is_built and node.host in up)
+                for node in self.nodes("storage")
+            }
+            fleet = Conditions(self.now, capacity, up, {}, dict.fromkeys(HOSTS, self.build_count), self.load_of)
+            member = NodeLoad(size_bytes=self.size_bytes, storage=storage)
+            self.placement = self.scaler.step(self.placement, member, fleet)
+            assert all(HOSTS[node.host].region == "e" for node in self.placement.extras)
+            assert len(self.nodes("gateway")) <= self.settings.gateways_max
+            assert self.silent or self.nodes("storage") or not self.nodes("gateway")
+        return len(self.nodes("gateway")), len(self.nodes("storage"))
+
+
+def test_gateways_follow_the_load_and_wait_for_their_sessions() -> None:
+    region = Region()
+    assert region.run(2, cores=2) == region.run(cores=0.6) == (0, 0)
+    assert region.run(cores=2, is_built=False) == (0, 2)
+    assert len({HOSTS[node.host].zone for node in region.nodes("storage")}) == 2
+    assert region.run(is_built=True) == region.run(cores=1) == (2, 2)
+    assert region.run(cores=100) == (4, 2)
+    grown = region.placement
+    assert region.run(cores=0, staying_count=1) == (4, 2)
+    assert {node.state for node in region.nodes("gateway")} == {"leaving"}
+    region.run(cores=100)
+    assert region.placement == grown
+    assert region.run(cores=0, staying_count=0) == (0, 0)
+    assert region.run(cores=100) == (4, 2)
+    assert region.run(client_count=0) == (0, 0)  # only the hosts are overloaded
+
+
+def test_storage_nodes_follow_the_size() -> None:
+    region = Region()
+    counts = [region.run(size_bytes=size * GIB)[1] for size in (9, 10, 15, 100, 14, 13, 7, 6)]
+    assert counts == [0, 2, 3, 4, 4, 3, 2, 0]
+
+
+@pytest.mark.parametrize(
+    ("settings", "facts"),
+    [
+        ({"gateways_max": 0}, {}),
+        ({"storage_nodes_max": 0}, {"size_bytes": 100 * GIB}),
+        ({}, {"uses_columns": True}),
+        ({}, {"client_count": 1}),
+        ({}, {"build_count": BUILDS_MAX}),
+        ({}, {"size_bytes": 600 * GIB}),
+    ],
+)
+def test_what_prevents_growth(settings: dict[str, int], facts: dict[str, Any]) -> None:
+    assert Region(**settings).run(cores=5, **facts) == (0, 0)
+
+
+def test_nodes_leave_lost_and_draining_hosts_while_stewards_change() -> None:
+    region, chance = Region(), random.Random(1)
+    for _ in range(20):
+        unwanted = set(chance.sample(["ea2", "eb1", "eb2", "ec1"], 3))
+        silent = set(chance.sample(sorted(unwanted), chance.randrange(3)))
+        region.run(chance.randrange(8), cores=9, staying_count=1, unwanted=unwanted, silent=silent)
+        assert region.run(50, scaler=Scaler(region.settings, SLOT)) == (4, 2)
+        assert unwanted.isdisjoint(node.host for node in region.placement.extras)
+    assert region.run(unwanted={"ea1"}, silent=set()) == (4, 2)
+    assert "ea1" not in {node.host for node in region.placement.extras}

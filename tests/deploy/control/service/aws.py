@@ -1,0 +1,98 @@
+"""Runs `boreal serve`, and gives tests AWS's client for it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import boto3
+import msgspec
+import psycopg
+import pytest
+from botocore.config import Config
+from botocore.exceptions import ClientError
+
+from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses
+from frontend.wire.auth.access_keys import AccessKey, AccessKeys
+from loadtest.target import foreign_environment
+
+Dsql = Any
+QUICKLY = {"Delay": 0.1, "MaxAttempts": 3000}
+_SESSION = boto3.Session()
+
+
+class Service:
+    """A service in the folder `service` of a directory. Its log goes to standard error."""
+
+    def __init__(self, directory: Path, *flags: str, **settings: object) -> None:
+        self.directory = directory / "service"
+        settings = {"data_directory": self.directory, "pg_port": 0, "api_port": 0, "log_level": "warning", **settings}
+        self._process = subprocess.Popen(
+            [sys.executable, "-m", "deploy.cli", "serve", *flags],
+            env=foreign_environment() | {f"BOREAL_{name.upper()}": str(value) for name, value in settings.items()},
+            stdout=subprocess.PIPE,
+        )
+        self.pid = self._process.pid
+        assert self._process.stdout is not None
+        assert b"ready" in self._process.stdout.readline()
+        self.addresses = msgspec.json.decode((self.directory / ADDRESSES_NAME).read_bytes(), type=Addresses)
+        self.keys = AccessKeys(self.directory / ACCESS_KEYS_NAME)
+        self.key = self.keys.all()[0]
+
+    def __enter__(self) -> Service:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._process:
+            self._process.terminate()
+
+    def kill(self) -> None:
+        os.kill(self._process.pid, signal.SIGKILL)
+
+    def new_key(self, **attributes: Any) -> AccessKey:
+        return self.keys.create("tester", **attributes)
+
+    def client(self, key: AccessKey | None = None, *, parameter_validation: bool = True, **options: Any) -> Dsql:
+        """Return a client that does not retry, for `key` or else the service's first key."""
+        key = key or self.key
+        return _SESSION.client(
+            "dsql",
+            aws_access_key_id=key.id,
+            aws_secret_access_key=key.secret,
+            config=Config(retries={"total_max_attempts": 1}, parameter_validation=parameter_validation, proxies={}),
+            **{"endpoint_url": self.addresses.api_url, "region_name": self.addresses.region, **options},
+        )
+
+    def connect(
+        self, cluster: dict[str, Any], token: str = "", database: str = "postgres"
+    ) -> psycopg.Connection[tuple[Any, ...]]:
+        """Connect as admin to a cluster that the API has described, by default with a token of the first key."""
+        return psycopg.connect(
+            host=cluster["endpoint"],
+            hostaddr=self.addresses.pg_address,
+            port=self.addresses.pg_port,
+            user="admin",
+            dbname=database,
+            password=token or self.client().generate_db_connect_admin_auth_token(cluster["endpoint"]),
+            sslmode="verify-full",
+            sslrootcert=self.addresses.ca_file,
+            autocommit=True,
+        )
+
+
+def refused(code: str, text: str, call: Callable[..., object], **parameters: object) -> dict[str, Any]:
+    """Check that a call fails with this error, and with the status and required members of the model's error."""
+    with pytest.raises(ClientError) as caught:
+        call(**parameters)
+    response = caught.value.response
+    assert (response["Error"]["Code"], text in response["Error"]["Message"]) == (code, True), response
+    for shape in call.__self__.meta.service_model.error_shapes:
+        if shape.name == code:
+            assert set(shape.required_members) <= set(response)
+            assert response["ResponseMetadata"]["HTTPStatusCode"] == shape.metadata["error"]["httpStatusCode"]
+    return response

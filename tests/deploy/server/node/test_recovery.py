@@ -1,0 +1,77 @@
+"""`boreal member recover` keeps every transaction that had reached the survivor."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from deploy.server.config import ConfigError, load
+from deploy.server.node.recovery import recover_member
+from deploy.server.sandbox.local_cluster import LocalCluster
+from journal.log.raft_log import RaftLog
+from tests.deploy.server.backup.test_branch import run
+from tests.deploy.server.keys.places import boreal
+from tests.server import Server, free_port
+from tests.soak import needs_full_node, soak
+
+pytestmark = [pytest.mark.long, needs_full_node("it starts its own members")]
+
+
+def test_a_survivor_keeps_what_only_its_raft_log_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    port = free_port()
+    node = Server(tmp_path, node_name="n1", members=f"n1=127.0.0.1:{port}", peer_tls="off")
+    with node, node.connect() as connection:
+        connection.execute("CREATE TABLE t AS SELECT n, repeat(md5(n::text), 100) FROM generate_series(1, 2000) n")
+        connection.execute("DELETE FROM t WHERE n = 1")
+        (position,) = connection.execute("SELECT max(position) FROM sys.journal").fetchone() or ()
+        node.kill()
+    for name in ("journal/events", "view"):
+        shutil.rmtree(node.data / name)
+    node.settings |= {"generation": "2", "members": f"{node.settings['members']},n2=127.0.0.1:1,n3=127.0.0.1:2"}
+    variables = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
+    config, said = load(None, variables, {"data_directory": str(node.data)}), list[str]()
+    with pytest.raises(ConfigError, match="never been used"):
+        recover_member(config.replace(generation=1), said.append)
+
+    def crash(log: RaftLog, index: int, term: int) -> None:
+        begin_after(log, index, term)
+        raise OSError
+
+    begin_after = RaftLog.begin_after
+    with monkeypatch.context() as patch:
+        patch.setattr(RaftLog, "begin_after", crash)
+        with pytest.raises(OSError):
+            recover_member(config, said.append)
+    recover_member(config, said.append)
+    assert [f"position {position}," in each for each in said] == [True, True]
+    with node, node.connect() as connection:
+        connection.execute("DELETE FROM t WHERE n = 2")
+        row = connection.execute("SELECT count(*), min(timeline_id) > 1 FROM t, pg_control_checkpoint()").fetchone()
+        assert row == (1998, True)
+
+
+@soak
+@pytest.mark.timeout(600)
+def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
+    cluster, names = LocalCluster.make(tmp_path / "cluster"), ["n1", "n2", "n3"]
+    try:
+        for name in names:
+            cluster.start(name)
+        cluster.wait_until_ready(names, 240)
+        run(cluster.node("n1").dsn, "CREATE TABLE t AS SELECT 1")
+        boreal("backup", tmp_path / "backup", "--data", cluster.data("n3"))
+        cluster.kill("n2")
+        cluster.wait_until_ready(["n1"], 240)
+        run(cluster.node("n1").dsn, "INSERT INTO t VALUES (2)")
+        cluster.kill("n3")
+    finally:
+        cluster.stop()
+    file = cluster.directory / "n3/boreal.toml"
+    file.write_text(f"generation = 2\n{file.read_text()}")
+    assert "take a backup" in boreal("member", "recover", "--yes", "--config", file)
+    boreal("backup", tmp_path / "backup", "--data", cluster.data("n3"))
+    boreal("restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
+    with node:
+        assert run(node.dsn, "SELECT count(*) FROM t") == [(2,)]

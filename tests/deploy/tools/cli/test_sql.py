@@ -1,0 +1,157 @@
+"""`boreal sql`: how it finds a node, splits scripts, and prints results and errors.
+
+Method: run the command against a real node. The real psql is the oracle for the output format.
+"""
+
+from __future__ import annotations
+
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from deploy.server.data_directory import lock
+from deploy.tools.cli import discovery
+from deploy.tools.cli.errors import CommandError
+from deploy.tools.cli.sql_client import PrintingClient
+from deploy.tools.sql_scripts import statements
+from loadtest.postgresql import client
+from tests.deploy.tools.cli.terminal import ROOT, paste
+from tests.server import Server
+
+pytestmark = pytest.mark.xdist_group("boreal_sql")
+BOREAL = f"{sys.executable} -m deploy.cli"
+
+SCRIPT = r"""
+CREATE TABLE shown (id int PRIMARY KEY, note text, price numeric(6,2), sold bool, tags text[]);
+INSERT INTO shown VALUES (1, 'a;b', 1.5, true, '{x,y}'), (20, E'two\nlines\';', NULL, false, NULL) RETURNING id;
+COPY shown (id, note) FROM STDIN;
+300	日本語;
+\.
+SELECT * FROM shown ORDER BY id; SELECT $$;$$ AS ";", ':x' IS NULL AS never WHERE false;
+/* a /* nested */ comment; */ COPY (SELECT id FROM shown ORDER BY id) TO STDOUT; -- the end;
+BEGIN; SHOW transaction_isolation; DROP TABLE shown; COMMIT
+"""
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with Server() as running:
+        yield running
+
+
+def sql(server: Server, *arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
+    return paste(f"{BOREAL} sql --data {server.data} {shlex.join(arguments)}", given=given)
+
+
+def test_a_script_prints_what_psql_prints(server: Server) -> None:
+    expected = paste(f"PGCLIENTENCODING=UTF8 {client('psql')} -X '{server.dsn}'", given=SCRIPT)
+    done = sql(server, given=SCRIPT)
+    assert (done.returncode, done.stderr, expected.stderr) == (0, "", "")
+    assert done.stdout.splitlines() == [line.rstrip() for line in expected.stdout.splitlines()]
+
+
+def test_the_first_error_ends_the_command(server: Server) -> None:
+    create = "CREATE TABLE once (id int PRIMARY KEY); INSERT INTO once VALUES (1)"
+    done = sql(server, "-c", create, "-c", "INSERT INTO once VALUES (1)", "-c", "SELECT 1")
+    assert (done.returncode, done.stdout) == (1, "CREATE TABLE\nINSERT 0 1\n")
+    assert done.stderr.startswith("ERROR:  23505: duplicate key")
+    assert "\nDETAIL:  Key (id)=(1) already exists." in done.stderr
+    done = sql(server, given="DROP TABLE IF EXISTS absent;\nSELECT absent(1);\nSELECT 1;")
+    assert (done.returncode, done.stdout) == (1, "DROP TABLE\n")
+    notice, error, line, caret, hint = done.stderr.splitlines()
+    assert (notice[:7], error[:14], hint[:5]) == ("NOTICE:", "ERROR:  42883:", "HINT:")
+    assert caret.index("^") == line.index("absent")
+
+
+def test_a_url_and_its_overrides(server: Server) -> None:
+    assert sql(server, given="CREATE DATABASE other; CREATE ROLE mona LOGIN;").returncode == 0
+    ask = f"{BOREAL} sql postgresql://mona@127.0.0.1:{server.port}/other --plain -c 'SELECT user, current_database()'"
+    assert paste(ask).stdout == "mona\tother\n"
+    assert paste(f"{ask} -U postgres -d postgres").stdout == "postgres\tpostgres\n"
+
+
+def test_the_host_and_port_options_of_psql(server: Server) -> None:
+    for options in (f"-h 127.0.0.1 -p {server.port}", f"--port {server.port}"):
+        assert paste(f"{BOREAL} sql {options} --plain -c 'SELECT 1'").stdout == "1\n"
+
+
+def test_backslash_commands_are_rejected(server: Server) -> None:
+    for done in (sql(server, "-c", r"\dt"), sql(server, given="SELECT 1;\n\\dt\n")):
+        assert done.returncode == 1
+        assert done.stderr.startswith("Error: psql's backslash commands are not supported\nHint: ")
+
+
+def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(discovery, "INSTALLED_SOCKETS", tmp_path / "run")
+    assert discovery.local() == discovery.Target("127.0.0.1", 5433, is_guess=True)
+    Path("boreal-data").symlink_to(server.data)
+    assert discovery.local().port == server.port
+    Path("boreal-cluster").mkdir()
+    assert discovery.local().port == server.port
+    with lock(Path("boreal-cluster")), pytest.raises(CommandError, match="both"):
+        discovery.local()
+    Path("run").mkdir()
+    Path("run/.s.PGSQL.7").touch()
+    assert discovery.local().port == 7
+
+
+def test_the_check_of_a_guessed_port_prints_nothing(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    with PrintingClient(discovery.Target(port=server.port, is_guess=True), is_plain=True) as guessed:
+        assert guessed.execute("SELECT 1", ())
+    assert capsys.readouterr().out == "1\n"
+
+
+def test_a_fatal_error_is_printed(server: Server) -> None:
+    done = sql(server, "-c", "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(60)")
+    assert done.returncode == 1
+    assert done.stderr.startswith("FATAL:  57P01")
+    assert "the connection to the node was lost" in done.stderr
+
+
+def test_ctrl_c_cancels_the_statement(server: Server) -> None:
+    sleeping = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query = 'SELECT pg_sleep(1000)'"
+    command = [*BOREAL.split(), "sql", "--data", str(server.data), "-c", "SELECT pg_sleep(1000)"]
+    # A test run that was started as a background job ignores SIGINT, and its children would inherit that.
+    restore = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)
+    with (
+        server.connect() as connection,
+        subprocess.Popen(command, stderr=subprocess.PIPE, cwd=ROOT, preexec_fn=restore) as process,
+    ):
+        while connection.execute(sleeping).fetchone() == (0,):
+            assert process.poll() is None
+            time.sleep(0.05)
+        process.send_signal(signal.SIGINT)
+        assert process.communicate()[1].strip() == b"Aborted!"
+        while connection.execute(sleeping).fetchone() != (0,):
+            time.sleep(0.05)
+
+
+def test_a_closed_pipe_ends_the_command_silently(server: Server) -> None:
+    done = paste(f"{BOREAL} sql --data {server.data} --plain -c 'SELECT generate_series(1, 50000)' | head -n 1")
+    assert (done.stdout, done.stderr) == ("1\n", "")
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT 'a;\nb''; c';",
+        "SELECT E'a''\\';\n;';",
+        "SELECT 'a\\', date'\\';",
+        'SELECT 1 AS "a;\n""b";',
+        "DO $x$ BEGIN\nPERFORM $$;$$;\nEND $x$;",
+        "SELECT a$b$, $1;",
+        "SELECT 1 -- it's;\n/* ;\n/* ' */ ; */;",
+        "CREATE RULE r AS ON INSERT TO t DO (SELECT 1;\nSELECT 2);",
+    ],
+)
+def test_semicolons_that_do_not_end_a_statement(statement: str) -> None:
+    lines = f"{statement} {statement}\nSELECT 'open;".splitlines(keepends=True)
+    assert list(statements(lines)) == [statement, statement, "SELECT 'open;"]
