@@ -104,10 +104,17 @@ class ForkedProcess:
         self.send_signal(signal.SIGKILL)
 
 
+def _reap_monitors(*_: object) -> None:
+    """Wait for the monitors that have ended. If SIGCHLD were ignored instead, no process would count their CPU time."""
+    with suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+
+
 def _fork_requested() -> None:
     """Serve requests until the tests end. Return only in a forked process, once it is set up as requested."""
     with socket.socket(fileno=0) as requests:
-        signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the monitors
+        signal.signal(signal.SIGCHLD, _reap_monitors)
         while True:
             request, descriptors, _, _ = socket.recv_fds(requests, _MESSAGE_BYTES_MAX, 3)
             if not request:
