@@ -11,7 +11,7 @@ BIN := $(VENV)/bin
 # would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: run check test pytest lint docs soak hosts benchmarks clean
+.PHONY: run check test pytest test-rest release-check fuzz lint docs hosts benchmarks clean
 
 $(VENV)/.run-ready: pyproject.toml
 	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -45,28 +45,35 @@ lint: docs
 CHECKED := tests/journal tests/storage tests/frontend/types tests/frontend/sql tests/frontend/wire \
 	tests/compat/test_sql.py tests/compat/test_newer_functions.py
 
-check: lint
-	$(BIN)/python -m pytest -n 2 --dist loadgroup -m 'not long' --durations=5 --durations-min=1 $(CHECKED)
+check: $(VENV)/.test-ready
+	$(MAKE) -j2 lint pytest TESTS="-n 2 -m 'not (long or slow or release)' --durations=5 --durations-min=1 $(CHECKED)"
 
-# Use five workers on two cores, because tests often wait for a disk, a timer or a node.
+# Use four workers on two cores, because tests often wait for a disk, a timer or a node.
 test: $(VENV)/.test-ready
-	$(MAKE) -j2 lint pytest
+	$(MAKE) -j2 lint pytest TESTS="-n 4 -m 'not (slow or release)'"
+
+# CI runs this after `make test`.
+test-rest: $(VENV)/.test-ready
+	$(MAKE) pytest TESTS="-n 4 -m 'slow and not release'"
 
 # The first command compiles the modules once. Otherwise every worker would. The second one reports any errors.
 pytest: $(VENV)/.test-ready
-	-$(BIN)/python -m pytest --collect-only -qq --ignore=tests/hosts > /dev/null
-	$(BIN)/python -m pytest -n 5 --dist loadgroup --no-loadscope-reorder --ignore=tests/hosts
+	-$(BIN)/python -m pytest $(TESTS) --collect-only -qq > /dev/null
+	$(BIN)/python -m pytest $(TESTS) --cpu-times=10
 
-# Runs for many hours. `make soak PARTS="frontend cluster"` runs only those parts of tests/soak_parts.py.
-soak: $(VENV)/.test-ready
-	$(BIN)/pip install -q --no-compile -e '.[soak]'
-	$(BIN)/python -m tests.soak_parts $(PARTS)
+# `make release-check PARTS="scenarios products"` runs only those parts of tests/release_check.py.
+release-check: $(VENV)/.release-ready lint
+	$(BIN)/python -m tests.release_check $(PARTS)
+
+# `make fuzz MINUTES=5 TESTS=tests/simulation` runs only the generators in that folder.
+MINUTES := 30
+fuzz: $(VENV)/.test-ready
+	$(BIN)/python -m tests.fuzz --minutes $(MINUTES) $(TESTS)
 
 # Test installation, upgrade and replacement on hosts with systemd and sshd (docs/guides/fleet.md). This needs
 # root and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.
-hosts: $(VENV)/.test-ready
-	$(BIN)/pip install -q --no-compile -e '.[soak]'
-	$(BIN)/python -m pytest tests/hosts
+hosts: $(VENV)/.release-ready
+	$(BIN)/python -m pytest -m release tests/hosts
 
 # Measure Boreal and PostgreSQL, and rewrite docs/reference/benchmarks.md. Needs an idle machine and a clean tree.
 benchmarks: $(VENV)/.run-ready

@@ -8,19 +8,18 @@ Two environment variables change every node that a test starts, and must not cha
 from __future__ import annotations
 
 import gc
-import os
 import zlib
 from collections.abc import Generator, Iterator
 from functools import partial
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from storage import optimizations
 from tests.fork_server import ForkedProcess
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import SOAK
+from tests.tiers import FUZZ, SCALE_OUT, SEED, WORKERS
 
 optimizations.check_plans = True
 gc.set_threshold(50_000, 20, 50)  # The defaults slow down imports and simulations.
@@ -46,18 +45,24 @@ def _start_order(item: pytest.Item) -> tuple[bool, bool, int]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Run each file in one worker, where its tests share their nodes. The long tests of a soak are not grouped.
-
-    With `SOAK_SHARE=2/3`, keep the second of every three tests (`tests.soak_parts`).
-    """
-    if hasattr(config, "workerinput") and not SOAK:
+    """Run each file in one worker, where its tests share their nodes. Leave out those for another kind of node."""
+    if SCALE_OUT or WORKERS:
+        items[:] = [item for item in items if not item.get_closest_marker("needs_full_node")]
+    for item in items:
+        if is_hypothesis_test(getattr(item, "obj", None)):
+            item.add_marker(pytest.mark.fuzz)
+    if hasattr(config, "workerinput"):
         items.sort(key=_start_order)
         for item in items:
             if not item.get_closest_marker("xdist_group"):
                 item.add_marker(pytest.mark.xdist_group(f"{item.path.parent.name}.{item.path.stem}"))
-    if share := os.environ.get("SOAK_SHARE"):
-        number, count = map(int, share.split("/"))
-        items[:] = items[number - 1 :: count]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Make `TEST_SEED` repeat the examples of Hypothesis too."""
+    if FUZZ:
+        config.option.hypothesis_seed = str(SEED)
 
 
 def pytest_collection_finish() -> None:
@@ -82,9 +87,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 @pytest.fixture(scope="session", autouse=True)
 def _fork_cluster_nodes() -> Iterator[None]:
-    """Fork the nodes of a `LocalCluster` like those of a `Server`. The soak starts them normally."""
+    """Fork the nodes of a `LocalCluster` like those of a `Server`. `make fuzz` starts them normally."""
     with pytest.MonkeyPatch.context() as patch:
-        if not SOAK:
+        if not FUZZ:
             patch.setattr(
                 "deploy.server.sandbox.local_cluster._spawn", partial(ForkedProcess, has_sql=True, is_piped=False)
             )

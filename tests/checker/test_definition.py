@@ -31,7 +31,7 @@ from tests.checker.history import (
 )
 from tests.checker.notation import transaction
 from tests.checker.statements import split_read_committed
-from tests.soak import examples
+from tests.tiers import examples
 
 State = dict[Key, Content]
 

@@ -37,7 +37,6 @@ from tests.checker.history import (
 )
 from tests.checker.notation import transaction as t
 from tests.checker.reference import decode, run
-from tests.soak import soak
 
 numbers = st.integers(-(2**63), 2**63 - 1)
 keys = numbers | st.text(max_size=5)
@@ -83,7 +82,7 @@ histories = st.builds(
 )
 
 
-@soak
+@pytest.mark.release
 @given(histories)
 def test_round_trip(history: History) -> None:
     assert decode_history(encode_history(history).splitlines()) == history

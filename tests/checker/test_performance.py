@@ -10,7 +10,6 @@ bounds are generous.
 
 from __future__ import annotations
 
-import os
 from random import Random
 from time import process_time
 
@@ -31,6 +30,7 @@ from tests.checker.history import (
     Write,
 )
 from tests.checker.proof import prove
+from tests.tiers import FUZZ
 
 CLIENTS = 16
 APPENDS_PER_KEY = 100
@@ -110,10 +110,11 @@ def seconds(count: int) -> tuple[float, float]:
     return middle - start, end - middle
 
 
+@pytest.mark.fuzz
 @pytest.mark.timeout(600)  # Wall-clock time, which grows on a busy machine.
 def test_many_transactions_in_linear_time() -> None:
     """Check 50,000 transactions in a soak run, and 10,000 otherwise."""
-    count = 50_000 if os.environ.get("TEST_SOAK") else 10_000
+    count = 50_000 if FUZZ else 10_000
     small = seconds(count // 5)
     large = seconds(count)
     print(

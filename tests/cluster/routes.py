@@ -64,7 +64,6 @@ class _Traced:
         self._file = cluster.directory / f"{name}.route"
         self._file.touch()
         self._lines_count = 0
-        # The node would reject TEST_SOAK as an unknown setting.
         environment = {key: value for key, value in os.environ.items() if not key.startswith("BOREAL_")}
         with cluster.log(name).open("ab") as log:
             self.process = subprocess.Popen(

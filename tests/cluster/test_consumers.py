@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
 import signal
 import sqlite3
@@ -32,12 +31,11 @@ from loadtest.replication import ReplicationClient, ReplicationError
 from loadtest.target import Target
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.oracle import client
-from tests.soak import SCALE_OUT, soak
 from tests.stopwatch import stopwatch
+from tests.tiers import FUZZ, SCALE_OUT
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
-SECONDS = 20 if SOAK else 3
-KILLS = 20 if SOAK else 2
+SECONDS = 20 if FUZZ else 3
+KILLS = 20 if FUZZ else 2
 
 pytestmark = [pytest.mark.xdist_group("consumers"), pytest.mark.timeout(900)]
 
@@ -130,6 +128,7 @@ class Subscriber(threading.Thread):
                 self.consumer.lsns += [f"{lsn >> 32:X}/{lsn & 0xFFFFFFFF:X}" for lsn in self._client.receive_commits()]
 
 
+@pytest.mark.fuzz
 def test_all_endpoints_deliver_the_same_transactions(cluster: LocalCluster) -> None:
     first, second = full_nodes(cluster)
     assert pgbench(first, "-i", "-q", "-s", "1").wait() == 0
@@ -198,6 +197,7 @@ timeout=20):
 """
 
 
+@pytest.mark.fuzz
 def test_exactly_once(cluster: LocalCluster, tmp_path: Path) -> None:
     nodes = full_nodes(cluster)
     value_of(nodes[0], "create table counted (id uuid primary key default gen_random_uuid(), n int); select 1")
@@ -246,7 +246,7 @@ def test_exactly_once(cluster: LocalCluster, tmp_path: Path) -> None:
     assert places == sorted(places)
 
 
-@soak
+@pytest.mark.release
 def test_new_leader_continues_webhook_delivery(cluster: LocalCluster) -> None:
     first, second = full_nodes(cluster)
     receiver = Receiver()

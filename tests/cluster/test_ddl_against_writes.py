@@ -5,7 +5,7 @@ node and in two regions. One transaction runs, the other runs until it ends or w
 errors and the contents of all tables must be those of a serial order on PostgreSQL. READ COMMITTED on one node may not
 fail with 40001. Finally, `boreal verify` checks the indexes and constraints of the cases in which both have committed.
 
-`make test` runs a sample of the pairs on one node.
+`make test` runs a sample of the pairs on one node, and `make fuzz` draws from all.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from psycopg import pq
 from tests.oracle import Oracle
 from tests.region import region
 from tests.server import Server
-from tests.soak import soak
+from tests.tiers import share
 
 Connection = psycopg.Connection[Any]
 Outcome = tuple[dict[str, str], dict[str, list[str]]]
 """The SQLSTATE of each transaction by its text, or "" if it has committed; and the rows of each table."""
 
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
-PARTS = 8
+PARTS = 49
 
 FAMILIES = [
     (
@@ -245,15 +245,17 @@ def test_a_slice(oracle: Oracle) -> None:
         _check([node], oracle, PAIRS[::17])
 
 
-@soak
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.fuzz(5)
+@pytest.mark.release
+@pytest.mark.parametrize("part", share(range(PARTS), 8))
 def test_on_one_node(oracle: Oracle, part: int) -> None:
     with Server() as node:
         _check([node], oracle, PAIRS[part::PARTS])
 
 
-@soak
-@pytest.mark.parametrize("part", range(PARTS))
+@pytest.mark.fuzz(5)
+@pytest.mark.release
+@pytest.mark.parametrize("part", share(range(PARTS), 8))
 def test_across_regions(oracle: Oracle, part: int) -> None:
     with region(2, is_split=True) as nodes:
         _check(nodes, oracle, PAIRS[part::PARTS])

@@ -34,7 +34,7 @@ from loadtest.target import foreign_environment
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
 from tests.cluster.test_slots import following
 from tests.server import ScaleOut, Server, start_together
-from tests.soak import needs_full_node, soak
+from tests.tiers import needs_full_node
 
 pytestmark = [pytest.mark.timeout(600), needs_full_node("it starts its own clusters")]
 
@@ -126,7 +126,7 @@ def flush(node: Server) -> None:
         pass
 
 
-@soak
+@pytest.mark.release
 def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) -> None:
     markers, target = Markers(), tmp_path / "backup"
     with ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles=FULL, **SETTINGS) as cluster:
@@ -262,7 +262,7 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
         assert verify_directory(node.data).ok
 
 
-@soak
+@pytest.mark.release
 def test_kill_at_random_times_under_load() -> None:
     chance = Random(1)
     with Server(**SETTINGS) as node:
@@ -285,7 +285,7 @@ def test_kill_at_random_times_under_load() -> None:
         assert node.verify()["ok"]
 
 
-@soak
+@pytest.mark.release
 def test_witness_storage_nodes_and_gateway(tmp_path: Path) -> None:
     markers, target = Markers(), tmp_path / "backup"
     cluster = ScaleOut(tmp_path, members=3, **SETTINGS)
@@ -313,7 +313,7 @@ def test_witness_storage_nodes_and_gateway(tmp_path: Path) -> None:
         run("verify", "--cluster", "--data", n1.data, "--backup", target)
 
 
-@soak
+@pytest.mark.release
 def test_a_shared_base_snapshot_stays_shared(tmp_path: Path) -> None:
     markers = Markers()
     reserve_bytes = shutil.disk_usage(tmp_path).free * 3 // 4  # the disk is tight, but not full
@@ -326,7 +326,7 @@ def test_a_shared_base_snapshot_stays_shared(tmp_path: Path) -> None:
         assert node.verify()["ok"]
 
 
-@soak
+@pytest.mark.release
 def test_a_new_witness_does_not_finish_before_it_has_caught_up(tmp_path: Path) -> None:
     cluster = ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles=FULL, leader_preferred="n1")
     for node in cluster.nodes:
@@ -349,7 +349,7 @@ def test_a_new_witness_does_not_finish_before_it_has_caught_up(tmp_path: Path) -
         assert states(n1)["n3"] != "finished"
 
 
-@soak
+@pytest.mark.release
 def test_reports_from_a_backup_do_not_count(tmp_path: Path) -> None:
     markers, target = Markers(), tmp_path / "backup"
     shape: dict[str, Any] = {"members": 3, "storage_nodes": 0, "gateways": 0, "member_roles": FULL, **SETTINGS}

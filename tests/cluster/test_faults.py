@@ -35,14 +35,13 @@ from journal.log.segment import HEADER_BYTES, Record, encode_record, scan
 from journal.runtime.host import SystemClock, SystemDisk, SystemNetwork
 from tests.journal.simulated import Loss, SimulatedDisk
 from tests.server import Server
-from tests.soak import soak
+from tests.tiers import FUZZ
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
 ROWS = 2000
 SOCKETS = shutil.ignore_patterns(".s.PGSQL.*")
 """Socket files left by a killed node, which cannot be copied."""
 
-pytestmark = [pytest.mark.xdist_group("faults"), pytest.mark.timeout(600 if SOAK else 120)]
+pytestmark = [pytest.mark.xdist_group("faults"), pytest.mark.timeout(600)]
 
 
 def payload(number: int) -> str:
@@ -173,9 +172,10 @@ def test_torn_last_record_of_the_raft_log(server: Server) -> None:
 
 @pytest.mark.parametrize(
     ("part", "place"),
-    [*product(["header", "payload"], ["first", "middle", "last"])]
-    if SOAK
-    else [("header", "middle"), ("payload", "last")],
+    [
+        pytest.param(*case, marks=() if case in [("header", "middle"), ("payload", "last")] else pytest.mark.release)
+        for case in product(["header", "payload"], ["first", "middle", "last"])
+    ],
 )
 def test_flipped_bit_in_the_raft_log(server: Server, place: str, part: str) -> None:
     path = newest(server.data / "journal/raft", "raft-*.log")
@@ -205,7 +205,7 @@ def test_flipped_bit_in_a_last_record_with_sectors_of_zeros(server: Server) -> N
     refuses_to_start(server, str(path.parent), "event log has applied")
 
 
-@pytest.mark.parametrize("place", ["middle", "last"] if SOAK else ["middle"])
+@pytest.mark.parametrize("place", ["middle", pytest.param("last", marks=pytest.mark.release)])
 def test_flipped_bit_in_the_event_log(server: Server, place: str) -> None:
     path = newest(server.data / "journal/events", "events-*.log")
     found = records(path)
@@ -217,7 +217,7 @@ def test_flipped_bit_in_the_event_log(server: Server, place: str) -> None:
     assert str(path) in str(report["error"])
 
 
-@pytest.mark.parametrize("lost", [1, 3] if SOAK else [3])
+@pytest.mark.parametrize("lost", [pytest.param(1, marks=pytest.mark.release), 3])
 def test_lost_suffix_of_the_event_log(server: Server, lost: int) -> None:
     """The event log is not fsynced on every commit, so its lost events are recovered from the Raft log."""
     path = newest(server.data / "journal/events", "events-*.log")
@@ -271,7 +271,8 @@ def survives_damage_of_the_view(server: Server) -> None:
             server.stop()
 
 
-@soak
+@pytest.mark.fuzz
+@pytest.mark.release
 def test_flipped_bits_in_the_view(server: Server, tmp_path: Path) -> None:
     """First flip a bit in the row data, which a query must hit. Then flip bits at random offsets."""
     server.start()
@@ -292,7 +293,7 @@ def test_flipped_bits_in_the_view(server: Server, tmp_path: Path) -> None:
     seed = random.randrange(1 << 32)
     print("seed", seed)
     chance = random.Random(seed)
-    for _ in range(40 if SOAK else 1):
+    for _ in range(40 if FUZZ else 1):
         shutil.rmtree(server.data)
         shutil.copytree(pristine, server.data)
         path = chance.choice(sorted((server.data / "view").glob("*.sst")))
@@ -305,9 +306,10 @@ def test_flipped_bits_in_the_view(server: Server, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("fault", "name"),
-    [*product(["missing", "garbage"], ["CURRENT", "MANIFEST-*", "*.sst"])]
-    if SOAK
-    else [("missing", "CURRENT"), ("garbage", "*.sst")],
+    [
+        pytest.param(*case, marks=() if case in [("missing", "CURRENT"), ("garbage", "*.sst")] else pytest.mark.release)
+        for case in product(["missing", "garbage"], ["CURRENT", "MANIFEST-*", "*.sst"])
+    ],
 )
 def test_storage_view_with_an_unusable_file_is_rebuilt(server: Server, name: str, fault: str) -> None:
     server.start()
@@ -386,8 +388,8 @@ def small_disk(directory: Path, megabytes: int) -> Iterator[Callable[[int], None
         subprocess.run(["umount", "-l", str(directory)], check=True)
 
 
-@soak
-@pytest.mark.parametrize("megabytes", [150, 220] if SOAK else [150])
+@pytest.mark.release
+@pytest.mark.parametrize("megabytes", [150, pytest.param(220, marks=pytest.mark.release)])
 def test_full_disk(tmp_path: Path, megabytes: int) -> None:
     with small_disk(tmp_path / "disk", megabytes) as resize:
         server = Server(tmp_path / "disk/node")
@@ -447,6 +449,7 @@ async def run_until_power_failure(
     return node
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("loss", list(Loss))
 def test_power_cuts(tmp_path: Path, loss: Loss) -> None:
     """Acknowledged commits survive, whatever a power failure does to writes that were not fsynced.
@@ -479,7 +482,7 @@ def test_power_cuts(tmp_path: Path, loss: Loss) -> None:
         pending.cancel()
 
     async def lives() -> None:
-        for _ in range(30 if SOAK else 4):
+        for _ in range(30 if FUZZ else 4):
             await run_until_power_failure(disk, tmp_path, write)
             disk.crash(chance, loss)
 

@@ -14,7 +14,6 @@ import pytest
 
 from tests.region import region
 from tests.server import ScaleOut, Server, start_together
-from tests.soak import soak
 
 NEW = (
     "CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1",
@@ -89,7 +88,7 @@ def test_newer_extensions_wait_for_format_6() -> None:
             assert refusal(first, sql) == older, sql
 
 
-@soak
+@pytest.mark.release
 def test_new_records_wait_for_storage_nodes_and_gateways() -> None:
     with ScaleOut(gateways=2) as cluster:
         first, storage, gateway = cluster.gateways[0], cluster.storage_nodes[1], cluster.gateways[1]

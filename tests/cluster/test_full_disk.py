@@ -28,7 +28,7 @@ from deploy.server.data import space_recovery
 from deploy.server.monitoring.status import NodeStatus, fetch_status
 from loadtest.target import free_port
 from tests.server import Server, start_together
-from tests.soak import needs_full_node, soak
+from tests.tiers import needs_full_node
 
 pytestmark = [needs_full_node("the disk under test is a member's"), pytest.mark.timeout(600)]
 
@@ -268,7 +268,7 @@ def test_single_node(new_node: NewNode, tmp_path: Path) -> None:
     verify(node, tmp_path)
 
 
-@soak
+@pytest.mark.release
 def test_leader_of_three(new_node: NewNode, tmp_path: Path) -> None:
     members = ",".join(f"n{number}=127.0.0.1:{free_port()}" for number in (1, 2, 3))
     shared = {"members": members, "peer_tls": "off", "leader_preferred": "n1", "election_ms": "2000"}

@@ -6,14 +6,12 @@ its response read to the end. Meanwhile, other sessions run queries with known r
 the process must be the same one, all fuzzing sessions must be gone, memory use must not have grown, and the log must
 contain no traceback.
 
-Each listener is fuzzed for five seconds in `make test`, and for sixty with TEST_SOAK. The seed is printed; set
-FUZZ_SEED to repeat a run.
+Each listener is fuzzed for five seconds in `make test`, and for sixty in `make fuzz`.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import random
 import socket
 import struct
@@ -26,8 +24,9 @@ import psycopg
 import pytest
 
 from tests.server import Server
+from tests.tiers import FUZZ, SEED
 
-SECONDS = 60.0 if os.environ.get("TEST_SOAK") else 5.0
+SECONDS = 60.0 if FUZZ else 5.0
 ANSWER_SECONDS_MAX = 2.0
 GROWTH_BYTES_MAX = 24 << 20
 REPLY_SECONDS_MAX = 5.0
@@ -236,9 +235,7 @@ def status(server: Server) -> dict[str, object]:
 
 def fuzz(server: Server, stream: Callable[[random.Random], bytes], port: int) -> None:
     """Fuzz `port` for `SECONDS` while probe sessions run, then check latency, memory, sessions and the log."""
-    seed = int(os.environ.get("FUZZ_SEED") or random.randrange(1 << 32))
-    print("FUZZ_SEED =", seed)
-    chance = random.Random(seed)
+    chance = random.Random(SEED)
     assert server.process is not None
     process = server.process.pid
     log_before = len(server.log.read_text())
@@ -284,10 +281,12 @@ def fuzz(server: Server, stream: Callable[[random.Random], bytes], port: int) ->
         )
 
 
+@pytest.mark.fuzz
 def test_postgresql_listener(server: Server) -> None:
     fuzz(server, lambda chance: mutate(chance.choice(CONVERSATIONS), chance), server.port)
 
 
+@pytest.mark.fuzz
 def test_http_listener(server: Server) -> None:
     fuzz(server, lambda chance: mutate(chance.choice(REQUESTS), chance), server.http_port)
 

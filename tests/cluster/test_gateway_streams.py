@@ -25,9 +25,8 @@ from tests.cluster.test_moving_consumer import lines, value_of, wait_until
 from tests.deploy.server.backup.test_timelines import assert_refused, back_up, cursors_through, insert
 from tests.frontend.stream.test_decoder import STATEMENTS
 from tests.server import ScaleOut, Server
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
 
 FULL = "journal,storage,frontend"
 PEEK = "pg_logical_slot_peek_binary_changes('{}', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"

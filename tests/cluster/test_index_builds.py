@@ -17,9 +17,9 @@ import pytest
 
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 from tests.server import ScaleOut, Server
-from tests.soak import SOAK, needs_full_node, soak
+from tests.tiers import FUZZ, needs_full_node
 
-ROWS = BULK_KEYS_MAX_DEFAULT + 1000 if SOAK else 25_000
+ROWS = BULK_KEYS_MAX_DEFAULT + 1000 if FUZZ else 25_000
 TABLE = f"""
 create table t (id int, name text);
 insert into t select i, 'customer ' || i * 7919 % 1000003 from generate_series(1, {ROWS}) i
@@ -64,6 +64,7 @@ def build_with_a_writer(builder: Server, writer: Server) -> None:
             connection.execute(f"insert into t values ({ROWS}, '')".encode())
 
 
+@pytest.mark.fuzz
 @needs_full_node("the test looks into the storage view's directory")
 def test_builds_survive_writers_and_a_kill(tmp_path: Path) -> None:
     with Server(tmp_path) as server:
@@ -90,7 +91,8 @@ def test_builds_survive_writers_and_a_kill(tmp_path: Path) -> None:
         assert report["ok"], report
 
 
-@soak
+@pytest.mark.fuzz
+@pytest.mark.release
 def test_every_node_gets_the_index(tmp_path: Path) -> None:
     with ScaleOut(tmp_path, storage_nodes=1, member_roles="journal,storage,frontend") as cluster:
         member, gateway = cluster.members[0], cluster.gateways[0]

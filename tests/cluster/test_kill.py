@@ -15,7 +15,6 @@ killed twice in `make test` and twenty times in `make soak`.
 
 from __future__ import annotations
 
-import os
 import random
 import threading
 import time
@@ -25,9 +24,10 @@ import psycopg
 import pytest
 
 from tests.server import Server, slowness
+from tests.tiers import FUZZ
 
 CLIENTS = 16
-KILLS = 20 if os.environ.get("TEST_SOAK") else 2
+KILLS = 20 if FUZZ else 2
 ACCOUNTS = 1000
 READY_SECONDS_MAX = 3.0
 
@@ -69,6 +69,7 @@ class Writer(threading.Thread):
         self.acknowledged = following
 
 
+@pytest.mark.fuzz
 @pytest.mark.timeout(900)
 @pytest.mark.xdist_group("kill")
 def test_kill_nine_loses_nothing(tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ from tests.frontend.session.test_lock_waits import metric
 from tests.oracle import Oracle
 from tests.region import manager_first, region
 from tests.server import Server
-from tests.soak import SOAK, soak
+from tests.tiers import seeds
 
 pytestmark = [pytest.mark.xdist_group("lock_leases"), pytest.mark.timeout(300)]
 
@@ -33,7 +33,7 @@ FORKED = f"/* {'x' * TEXT_HERE_MAX} */"
 """A statement with this comment runs in a forked worker."""
 
 
-@pytest.fixture(scope="module", params=["members", pytest.param("gateways", marks=soak)])
+@pytest.fixture(scope="module", params=["members", pytest.param("gateways", marks=pytest.mark.release)])
 def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
     with REGIONS[f"{request.param} with leases"]() as started:
         yield started
@@ -256,7 +256,8 @@ def test_an_index_build_does_not_fail_a_writer(leased: Leased, other: Connection
 # ── the same results with and without leases ──────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("seed", range(1000, 1100 if SOAK else 1003))
+@pytest.mark.fuzz
+@pytest.mark.parametrize("seed", seeds(range(1000, 1003)))
 def test_random_interleaving(nodes: list[Server], oracle: Oracle, seed: int) -> None:
     """The result is PostgreSQL's, or that of a single node in the few cases in which those two differ."""
     steps, expected = random_interleaving(oracle.dsn, seed)
@@ -274,7 +275,7 @@ def test_random_transactions_never_fail_with_40001(nodes: list[Server]) -> None:
 
 
 @pytest.mark.parametrize("without", [0, 1], ids=["manager", "holder"])
-@soak
+@pytest.mark.release
 def test_a_node_with_the_switch_off_makes_every_statement_ask(without: int) -> None:
     with region(2, module="tests.eager_leases") as nodes:
         node = nodes[without]
@@ -292,7 +293,7 @@ def test_a_node_with_the_switch_off_makes_every_statement_ask(without: int) -> N
             assert round_trips(nodes[1]) == before + 20
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("condition", ["id = %s", "id BETWEEN %s AND 1"], ids=["inline", "short"])
 def test_a_write_that_is_forked_before_it_asks_for_a_task(condition: str) -> None:
     with region(2, module="tests.early_forks") as nodes, nodes[1].connect() as session:
@@ -342,7 +343,7 @@ def test_the_wait_for_a_stopped_holder_can_be_canceled(leased: Leased, place: in
     assert leased.value("SELECT array_agg(v ORDER BY id) FROM t") == [2, 2, 1]
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("paused", [0, 1], ids=["manager", "holder"])
 def test_a_silent_node_blocks_no_table_for_good(paused: int) -> None:
     """The lock is lost, and the journal rejects the transaction that commits second."""

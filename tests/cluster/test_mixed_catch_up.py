@@ -14,9 +14,9 @@ import pytest
 from loadtest.builds import checkout
 from tests.cluster.test_moving_consumer import value_of, wait_until
 from tests.server import OLDEST_PEER, ScaleOut, Server, free_port
-from tests.soak import needs_full_node, soak
+from tests.tiers import needs_full_node
 
-pytestmark = [soak, needs_full_node("it starts its own cluster")]
+pytestmark = [pytest.mark.release, needs_full_node("it starts its own cluster")]
 
 INSERT = "INSERT INTO t SELECT count(*) + 1 FROM t RETURNING id"
 

@@ -25,7 +25,6 @@ from psycopg import pq
 
 from frontend.stream.cursors import format_lsn
 from tests.server import ScaleOut, Server
-from tests.soak import soak
 from tests.stopwatch import stopwatch
 
 pytestmark = [pytest.mark.xdist_group("moving_consumer"), pytest.mark.timeout(300)]
@@ -194,7 +193,7 @@ def test_slot_continues_at_another_gateway(cluster: ScaleOut) -> None:
         assert b"".join(received) == b"012345"
 
 
-@soak
+@pytest.mark.release
 def test_stream_ends_with_an_error_while_its_before_images_are_unavailable(cluster: ScaleOut) -> None:
     first, second = cluster.gateways
     with first.connect() as connection:

@@ -10,7 +10,6 @@ or its source is killed during the transfer.
 from __future__ import annotations
 
 import json
-import os
 import random
 import shutil
 import threading
@@ -28,9 +27,9 @@ from deploy.server.admin.api import ControlError, MemberOrder, send_admin_reques
 from deploy.server.data.retention import LENT_SECONDS
 from loadtest.target import free_port
 from tests.server import Server
+from tests.tiers import FUZZ
 
-SOAK = os.environ.get("TEST_SOAK") == "1"
-ROUNDS = 12 if SOAK else 1
+ROUNDS = 12 if FUZZ else 1
 SECONDS_MAX = LENT_SECONDS + 120
 """A member that has lent its base snapshot removes no events for `LENT_SECONDS`."""
 NAMES = ("n1", "n2", "n3")
@@ -146,9 +145,8 @@ def lose_disk(server: Server, others: Server) -> None:
     server.settings["joining"] = "true"
 
 
-@pytest.mark.skipif(
-    not SOAK, reason="takes half a minute; tests/journal/feeds/test_base_transfer.py has the same in one process"
-)
+@pytest.mark.fuzz
+@pytest.mark.release
 def test_a_member_with_an_empty_disk(servers: list[Server]) -> None:
     chance = random.Random(1)
     first = servers[0]
@@ -157,7 +155,7 @@ def test_a_member_with_an_empty_disk(servers: list[Server]) -> None:
             wait_for("journal_begins", *servers, least=status(first)["journal_begins"] + 1)
             for server in servers[1:]:
                 lose_disk(server, first)
-                if SOAK and number:
+                if FUZZ and number:
                     server.launch()
                     time.sleep(chance.uniform(0.1, 5))
                     chance.choice((first, server)).kill()

@@ -19,7 +19,6 @@ from deploy.server.certificates import make_authority, make_client, make_node
 from deploy.server.sandbox.local_cluster import HOST, LocalCluster
 from journal.raft.transport import CHANNEL, PROTOCOL_VERSION, Hello, _encode
 from journal.remote.channel import encode
-from tests.soak import soak
 
 
 def frame(body: bytes) -> bytes:
@@ -49,7 +48,7 @@ def exchange(port: int, data: bytes, identity: Path | None) -> tuple[bytes, byte
     return b"", sent
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_outsiders_get_nothing_and_stop_no_node(tmp_path: Path) -> None:
     cluster = LocalCluster.make(tmp_path / "cluster", regions=1, witness=False, gateways=1, storage_nodes=1)

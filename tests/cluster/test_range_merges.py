@@ -23,9 +23,9 @@ from deploy.server.backup.verify_cluster import verify_cluster
 from deploy.server.data.verify import verify_storage_node
 from tests.deploy.server.backup.test_ranges_end_to_end import boreal, query, until
 from tests.server import ScaleOut, Server
-from tests.soak import needs_full_node, soak
+from tests.tiers import needs_full_node
 
-pytestmark = [soak, pytest.mark.timeout(1200), needs_full_node("it starts its own clusters")]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1200), needs_full_node("it starts its own clusters")]
 
 RANGES = "SELECT count(DISTINCT range_name) FROM sys.ranges"
 TOTALS = "SELECT (SELECT count(*) FROM item), count(note), sum(amount) FROM item"

@@ -25,7 +25,6 @@ from frontend.session.system.activity import TEXT_CHARACTERS_MAX
 from frontend.wire.cancellation import NODE_SHIFT
 from tests.region import gateway_region, region
 from tests.server import Server
-from tests.soak import soak
 
 pytestmark = [pytest.mark.xdist_group("region_activity"), pytest.mark.timeout(300)]
 
@@ -35,7 +34,11 @@ IN_WORKER = " " * TEXT_HERE_MAX
 """A prefix that makes a statement run in a forked worker."""
 
 
-@pytest.fixture(scope="module", params=[region, pytest.param(gateway_region, marks=soak)], ids=["members", "gateways"])
+@pytest.fixture(
+    scope="module",
+    params=[region, pytest.param(gateway_region, marks=pytest.mark.release)],
+    ids=["members", "gateways"],
+)
 def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
     with request.param() as started:
         with started[0].connect() as connection:
@@ -207,7 +210,7 @@ def test_a_dead_node_causes_a_warning_and_its_sessions_stop_counting(nodes: list
         nodes[0].connect(user="few").close()
 
 
-@soak
+@pytest.mark.release
 def test_a_silent_node_causes_a_warning_and_its_sessions_stop_counting() -> None:
     """With the real timeouts, a slow node counts as silent too, so this test waits for what must happen eventually."""
     with region(has_timeouts=True) as nodes, ExitStack() as stack:

@@ -31,7 +31,7 @@ from tests.compat.test_interleavings import Stage, cases, random_interleaving, t
 from tests.oracle import Oracle
 from tests.region import gateway_region, manager_first, region
 from tests.server import Server
-from tests.soak import SOAK, soak
+from tests.tiers import FUZZ, seeds
 
 pytestmark = [pytest.mark.xdist_group("region_locks"), pytest.mark.timeout(300)]
 
@@ -51,7 +51,8 @@ REGIONS: dict[str, Callable[..., AbstractContextManager[list[Server]]]] = {
 
 
 @pytest.fixture(
-    scope="module", params=[pytest.param(name, marks=() if name == "members" else soak) for name in REGIONS]
+    scope="module",
+    params=[pytest.param(name, marks=() if name == "members" else pytest.mark.release) for name in REGIONS],
 )
 def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
     with REGIONS[request.param](log_lock_waits="true") as started:
@@ -101,14 +102,16 @@ def sessions(nodes: list[Server]) -> Iterator[Sessions]:
 # ── interleavings ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("placement", PLACEMENTS if SOAK else ["manager first"])
-@pytest.mark.parametrize("steps", list(cases()) if SOAK else list(cases())[4::12])
+@pytest.mark.fuzz
+@pytest.mark.parametrize("placement", PLACEMENTS if FUZZ else ["manager first"])
+@pytest.mark.parametrize("steps", list(cases()) if FUZZ else list(cases())[4::12])
 def test_fixed_interleaving(nodes: list[Server], oracle: Oracle, steps: list[tuple[int, str]], placement: str) -> None:
     dsns = [nodes[place].dsn for place in PLACEMENTS[placement]]
     assert transcript(dsns, steps) == transcript([oracle.dsn], steps)
 
 
-@pytest.mark.parametrize("seed", range(600 if SOAK else 2))
+@pytest.mark.fuzz
+@pytest.mark.parametrize("seed", seeds(range(2)))
 def test_random_interleaving(nodes: list[Server], oracle: Oracle, seed: int) -> None:
     """The result is PostgreSQL's, or that of a single node in the few cases in which those two differ."""
     steps, expected = random_interleaving(oracle.dsn, seed)
@@ -124,9 +127,10 @@ def test_random_interleaving(nodes: list[Server], oracle: Oracle, seed: int) -> 
 # ── load ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("workload", ["tpcb", "hot row", "queue"])
 def test_clients_that_never_retry_get_no_error(nodes: list[Server], workload: str) -> None:
-    each = 125 if SOAK else 3
+    each = 125 if FUZZ else 3
     count, result = each * region_load.CLIENTS, region_load.Result()
     region_load.prepare(nodes[0], count)
     region_load.run(nodes[:2], workload, each, result)
@@ -154,6 +158,7 @@ ALTER TABLE item ALTER v SET DEFAULT {a}
 """
 
 
+@pytest.mark.fuzz
 def test_random_transactions_never_fail_with_40001(nodes: list[Server]) -> None:
     """Concurrent sessions reach the races between a statement and the answer of the lock manager."""
     with nodes[0].connect() as connection:
@@ -166,10 +171,10 @@ def test_random_transactions_never_fail_with_40001(nodes: list[Server]) -> None:
 
     def client(number: int) -> list[str]:
         chance, failures = random.Random(number), []
-        long = f"/* {'x' * TEXT_HERE_MAX} */" if SOAK else ""  # such a statement runs in a forked worker
+        long = f"/* {'x' * TEXT_HERE_MAX} */" if FUZZ else ""  # such a statement runs in a forked worker
         # The test's own timeout cannot end this thread, so a wait without an end would block the whole run.
         with nodes[number % 3].connect(autocommit=False, options="-c statement_timeout=10min") as session:
-            for _ in range(80 if SOAK else 8):
+            for _ in range(80 if FUZZ else 8):
                 chosen = chance.choices(_MIXED.strip().splitlines(), k=3)
                 try:
                     for sql in chosen:
@@ -259,7 +264,7 @@ def test_a_large_statement_waits_and_holds_all_its_rows(sessions: Sessions) -> N
     assert sessions.value("SELECT sum(v) FROM t") == 2500 + 20 + 100
 
 
-@soak
+@pytest.mark.release
 def test_the_locks_of_a_very_large_transaction_end_with_it(sessions: Sessions) -> None:
     """So many locks are released in steps, the oldest last, and an optimistic COMMIT does not wait for them."""
     sessions.second.execute("INSERT INTO t SELECT i, 0 FROM generate_series(4, 60000) i")
@@ -418,7 +423,7 @@ def test_an_index_build_does_not_fail_a_writer(sessions: Sessions, kind: str) ->
     assert sessions.value("SELECT id FROM t WHERE v = 44") == 4
 
 
-@soak
+@pytest.mark.release
 def test_a_role_over_its_budget_is_not_delayed_while_it_blocks_others(nodes: list[Server], sessions: Sessions) -> None:
     sessions.observer.execute("CREATE ROLE spender LOGIN; GRANT ALL ON t TO spender")
     for node, waiter in ((nodes[0], sessions.second), (nodes[1], sessions.manager)):
@@ -461,7 +466,7 @@ def test_temporary_tables_of_different_nodes_share_no_locks(sessions: Sessions) 
         assert session.execute("BEGIN").execute("SELECT id FROM own FOR UPDATE NOWAIT").fetchall() == [(1,)]
 
 
-@soak
+@pytest.mark.release
 def test_a_local_cluster_with_two_nodes_per_region(tmp_path: Path) -> None:
     cluster = LocalCluster.make(tmp_path, nodes_per_region=2)
     assert [node.region[-1] for node in cluster.nodes] == list("12312")
@@ -502,7 +507,7 @@ def test_a_dead_node_frees_its_rows(nodes: list[Server], sessions: Sessions) -> 
     assert manager_first(nodes)[0] is nodes[0]
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("paused", [0, 1], ids=["manager", "holder"])
 def test_a_silent_node_blocks_no_row_for_good(paused: int) -> None:
     with region(has_timeouts=True) as nodes, ExitStack() as stack:
@@ -544,9 +549,10 @@ def test_draining_another_node_costs_nothing(nodes: list[Server], sessions: Sess
         nodes[1].start()
 
 
+@pytest.mark.fuzz
 def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(nodes: list[Server]) -> None:
     manager, *others = manager_first(nodes)
-    each, result = 60 if SOAK else 5, region_load.Result()
+    each, result = 60 if FUZZ else 5, region_load.Result()
     region_load.prepare(manager, 0)
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(region_load.run, others, "tpcb", each, result)
@@ -564,6 +570,7 @@ def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(
     assert not after.errors
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize(
     ("write", "read"),
     [
@@ -573,7 +580,7 @@ def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(
     ],
 )
 def test_statement_in_a_block_sees_the_commits_of_other_nodes(sessions: Sessions, write: str, read: str) -> None:
-    for number in range(60 if SOAK else 12):
+    for number in range(60 if FUZZ else 12):
         writer, reader = sessions.all[number % 3], sessions.all[(number + 1) % 3]
         with reader.transaction(force_rollback=True):
             reader.execute("SELECT 1 FROM t")

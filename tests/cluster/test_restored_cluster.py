@@ -32,7 +32,6 @@ from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from loadtest.target import foreign_environment
 from tests.bucket import bucket
-from tests.soak import soak
 
 ROWS = 1_000_000
 WRITE_SECONDS = 20.0
@@ -90,7 +89,7 @@ def _listed(target: str) -> Any:
     return json.loads(subprocess.run([*COMMAND, "backup", "list", target, "--json"], stdout=subprocess.PIPE).stdout)
 
 
-@soak
+@pytest.mark.release
 def test_new_cluster_starts_from_the_backup(backup: tuple[Path, str], tmp_path: Path) -> None:
     target, timestamp = backup
     new = LocalCluster.make(tmp_path / "new")
@@ -112,7 +111,7 @@ def test_new_cluster_starts_from_the_backup(backup: tuple[Path, str], tmp_path: 
         assert done.returncode == 0, done.stderr
 
 
-@soak
+@pytest.mark.release
 def test_member_that_was_not_restored_is_rejected(backup: tuple[Path, str], tmp_path: Path) -> None:
     """Two empty members would otherwise form a quorum with an empty database.
 
@@ -137,7 +136,7 @@ def test_member_that_was_not_restored_is_rejected(backup: tuple[Path, str], tmp_
         new.stop()
 
 
-@soak
+@pytest.mark.release
 def test_a_million_rows_under_load(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with bucket() as variables, ExitStack() as cleanup:
         os.environ.update(variables)

@@ -35,10 +35,10 @@ from tests.cluster.test_index_builds import assert_index_is_complete
 from tests.cluster.test_moving_consumer import SECONDS_MAX, value_of, wait_until
 from tests.deploy.server.keys.places import Disk, mounted_disk
 from tests.server import OLDEST_PEER, ScaleOut, Server
-from tests.soak import needs_full_node, soak
 from tests.stopwatch import stopwatch
+from tests.tiers import needs_full_node
 
-pytestmark = [soak, pytest.mark.timeout(900), needs_full_node("it starts its own clusters")]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900), needs_full_node("it starts its own clusters")]
 
 DAY_US = 86_400_000_000
 EXT4_IOC_SHUTDOWN, EXT4_GOING_FLAGS_NOLOGFLUSH = 0x8004587D, 2

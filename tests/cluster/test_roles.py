@@ -35,7 +35,6 @@ from loadtest.target import foreign_environment
 from tests.cluster.test_local_cluster import ROOT, boreal
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import ScaleOut, Server
-from tests.soak import soak
 
 pytestmark = [pytest.mark.xdist_group("roles"), pytest.mark.timeout(300)]
 
@@ -157,7 +156,7 @@ def test_a_drain_that_cannot_work_is_refused(cluster: LocalCluster, name: str, r
         send_admin_request(cluster.data("n1"), DrainOrder(name))
 
 
-@soak
+@pytest.mark.release
 def test_a_drained_node_can_be_stopped() -> None:
     with ScaleOut(range_bytes_max="20000", range_replicas="1") as nodes, nodes.gateways[0].connect() as connection:
         connection.execute("CREATE TABLE notes AS SELECT n, md5(n::text) FROM generate_series(1, 2000) n")
@@ -169,7 +168,7 @@ def test_a_drained_node_can_be_stopped() -> None:
         assert connection.execute("SELECT sum(n) FROM notes").fetchone() == (2001000,)
 
 
-@soak
+@pytest.mark.release
 def test_abandoned_storage_nodes_can_be_removed_at_a_full_node() -> None:
     with ScaleOut(gateways=0, member_roles="journal,storage,frontend", replica_lost_seconds="3") as nodes:
         member = nodes.members[0]
@@ -196,7 +195,7 @@ def test_abandoned_storage_nodes_can_be_removed_at_a_full_node() -> None:
             assert connection.execute("TABLE notes").fetchall() == [(8,)]
 
 
-@soak
+@pytest.mark.release
 def test_the_last_member_with_tables_cannot_be_removed() -> None:
     nodes = ScaleOut(members=3, storage_nodes=0, gateways=0)
     full, leader, _ = nodes.members
@@ -247,7 +246,7 @@ def test_reload_and_a_gateway_without_its_disk(cluster: LocalCluster) -> None:
     assert ask(cluster, "g1", "SELECT count(*) FROM notes") == 101
 
 
-@soak
+@pytest.mark.release
 def test_partitions_make_a_gateway_not_ready(cluster: LocalCluster) -> None:
     for name, awaited in (("s1", "a storage node"), ("n1", "the members")):
         cluster.partition([name], one_way=True)
@@ -258,7 +257,7 @@ def test_partitions_make_a_gateway_not_ready(cluster: LocalCluster) -> None:
         assert ask(cluster, "g1", "SELECT sum(n) FROM notes") == 5050
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["n1", "s1", "g1"])
 def test_debug_bundle(cluster: LocalCluster, name: str, tmp_path: Path) -> None:
     settings, bundle = cluster.directory / name / "boreal.toml", tmp_path / "bundle.tar.gz"
@@ -280,7 +279,7 @@ def test_debug_bundle(cluster: LocalCluster, name: str, tmp_path: Path) -> None:
         }
 
 
-@soak
+@pytest.mark.release
 def test_another_gateway_takes_over_from_one_that_hangs_or_has_no_storage(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path, regions=1, witness=False, gateways=2, storage_nodes=1)
 
@@ -320,7 +319,7 @@ def test_layout_by_region(tmp_path: Path) -> None:
     assert made.faults("g1").added_ports["s3"] == made.node("s3").peer_port
 
 
-@soak
+@pytest.mark.release
 def test_cluster_start_with_gateways_and_storage_nodes(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path))
     command = [sys.executable, "-m", "deploy.cli", "cluster", "start", "--gateways", "1", "--storage-nodes", "1"]
@@ -358,7 +357,7 @@ def test_cluster_start_with_gateways_and_storage_nodes(tmp_path: Path) -> None:
     assert all(wait_until_free(found.data(node.name), 0) for node in found.nodes)
 
 
-@soak
+@pytest.mark.release
 def test_a_killed_gateway_leaves_nothing_behind() -> None:
     """The victim is in another region, so the survivor knows of its sessions only through the journal."""
     cluster = ScaleOut(storage_nodes=1, gateways=0)
@@ -382,7 +381,7 @@ def test_a_killed_gateway_leaves_nothing_behind() -> None:
             session.execute("DROP DATABASE used")
 
 
-@soak
+@pytest.mark.release
 def test_usage_outlives_gateways() -> None:
     with ScaleOut(storage_nodes=1) as nodes:
         [gateway] = nodes.gateways
@@ -396,7 +395,7 @@ def test_usage_outlives_gateways() -> None:
             assert counted.fetchall() == [(2,)]
 
 
-@soak
+@pytest.mark.release
 def test_all_roles_stop_cleanly_after_splits() -> None:
     with ScaleOut(range_bytes_max="20000") as nodes, nodes.gateways[0].connect() as connection:
         connection.execute("CREATE TABLE notes AS SELECT n, md5(n::text) FROM generate_series(1, 2000) n")

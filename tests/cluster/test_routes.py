@@ -7,7 +7,6 @@ exists.
 
 from __future__ import annotations
 
-import os
 import re
 from importlib import import_module
 
@@ -35,7 +34,7 @@ def test_every_documented_function_exists() -> None:
             found = getattr(found, name)
 
 
-@pytest.mark.skipif("TEST_SOAK" not in os.environ, reason="make soak")
+@pytest.mark.release
 def test_code_path_outside_the_journal_matches_the_document() -> None:
     def outside(text: str) -> list[tuple[str, str]]:
         return [call for call in shown(text) if call[0].startswith(("frontend", "storage"))]

@@ -16,7 +16,6 @@ import pytest
 
 from tests.region import region
 from tests.server import Server
-from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
 
@@ -264,7 +263,7 @@ def nodes() -> Iterator[list[Server]]:
         assert [report for node in found if not (report := node.verify())["ok"]] == []
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("group", GROUPS)
 def test_concurrent_statements_have_a_serial_effect(nodes: list[Server], group: str) -> None:
     setup, *statements = GROUPS[group]

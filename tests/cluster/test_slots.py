@@ -16,7 +16,6 @@ from psycopg import pq
 from deploy.server.admin.api import MemberOrder, send_admin_request
 from loadtest.target import free_port
 from tests.server import Server
-from tests.soak import soak
 
 pytestmark = [pytest.mark.xdist_group("gateways"), pytest.mark.timeout(120)]
 
@@ -49,7 +48,7 @@ def read(connection: pq.abc.PGconn, first: int, last: int) -> None:
         pass
 
 
-@soak
+@pytest.mark.release
 def test_consumer_resumes_on_another_node() -> None:
     peer_ports = free_port(), free_port()
     common = {"members": f"first=127.0.0.1:{peer_ports[0]}", "peer_tls": "off"}

@@ -9,7 +9,6 @@ byte by byte, and reconnect when they are closed. `make test` uses hundreds of c
 
 from __future__ import annotations
 
-import os
 import resource
 import socket
 import struct
@@ -27,10 +26,10 @@ from frontend.wire.codec import messages
 from loadtest.target import free_port
 from tests.frontend.wire.serving import make_certificate, startup_packet
 from tests.server import Server
+from tests.tiers import FUZZ
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
-CROWD = 3000 if SOAK else 700
-DESCRIPTORS = 1024 if SOAK else 512
+CROWD = 3000 if FUZZ else 700
+DESCRIPTORS = 1024 if FUZZ else 512
 LOGIN_SECONDS_MAX = 20
 """Far below the 60 s after which the node closes silent connections anyway."""
 
@@ -126,6 +125,7 @@ def besieged(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("port", BEGINNINGS)
 def test_administrator_can_log_in_during_a_connection_flood(besieged: Server, port: str) -> None:
     number = {
@@ -147,6 +147,7 @@ def test_administrator_can_log_in_during_a_connection_flood(besieged: Server, po
     assert besieged.process.poll() is None
 
 
+@pytest.mark.fuzz
 def test_connections_beyond_the_limit_are_refused(besieged: Server) -> None:
     """Sessions are limited to fit the file descriptor limit, with the last slots reserved for superusers.
 

@@ -9,7 +9,6 @@ in `make soak` (TEST_SOAK=1).
 
 from __future__ import annotations
 
-import os
 import random
 import threading
 import time
@@ -22,10 +21,8 @@ import pytest
 
 from deploy.server.sandbox.local_cluster import LocalCluster
 from tests.oracle import Oracle
-from tests.soak import soak
 from tests.stopwatch import stopwatch
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
 ROUNDS = 30
 ROWS = 100
 EVENTS = 10_000
@@ -69,7 +66,7 @@ def contents(dsn: str) -> tuple[object, ...]:
     return rows, log
 
 
-@pytest.mark.skipif(not SOAK, reason="takes half a minute; tests/compat/test_subscription.py has one node")
+@pytest.mark.release
 def test_subscriber_converges_despite_failures(tmp_path: Path) -> None:
     cluster = LocalCluster.make(tmp_path / "cluster")
     full = [node for node in cluster.nodes if not node.witness]
@@ -130,7 +127,7 @@ def test_subscriber_converges_despite_failures(tmp_path: Path) -> None:
         cluster.stop()
 
 
-@soak
+@pytest.mark.release
 def test_subscriber_receives_every_outbox_event(tmp_path: Path) -> None:
     """Each event is inserted and deleted in one transaction, alternately in the two regions."""
     cluster = LocalCluster.make(tmp_path / "cluster")

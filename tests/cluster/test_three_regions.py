@@ -259,7 +259,7 @@ def test_advisory_locks_are_cluster_wide(cluster: LocalCluster) -> None:
         eventually(lambda: not value(one, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"))
 
 
-@pytest.mark.skipif("TEST_SOAK" not in os.environ, reason="waits until a node is believed to be gone")
+@pytest.mark.release
 @pytest.mark.parametrize("fate", ["killed", "cut off", "paused"])
 def test_a_region_that_is_gone_loses_its_locks(cluster: LocalCluster, fate: str) -> None:
     first, second = full_nodes(cluster)

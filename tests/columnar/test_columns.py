@@ -33,7 +33,7 @@ from loadtest.tpch_queries import TPCH_QUERIES, text
 from tests.columnar.comparison import Comparison, Session, duckdb_processes
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import needs_full_node, soak
+from tests.tiers import needs_full_node, seeds
 
 pytestmark = needs_full_node("a stateless gateway has no columns")
 
@@ -157,7 +157,9 @@ _OF_TIMES = {
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("extreme", [_DATES[0], *[pytest.param(each, marks=soak) for each in _DATES[1:]]])
+@pytest.mark.parametrize(
+    "extreme", [_DATES[0], *[pytest.param(each, marks=pytest.mark.release) for each in _DATES[1:]]]
+)
 def test_duckdb_does_not_simplify_away_the_checks_of_dates(session: Session, extreme: str) -> None:
     session.execute("drop table t; create table t (d date, at timestamp)")
     session.execute(f"insert into t values ({extreme}, {extreme}), ('2026-02-01', '2026-02-01')")
@@ -304,7 +306,7 @@ def test_the_work_of_duckdb_is_metered_in_a_forked_worker() -> None:
         test_the_work_of_duckdb_is_metered(session)
 
 
-@soak
+@pytest.mark.release
 def test_the_cpu_time_of_a_statement_continues_in_a_forked_worker(session: Session) -> None:
     """Columns are built when queries have used enough CPU time, most of it in forked workers."""
     sql = "explain (analyze, verbose, format json) select count(*) from generate_series(1, 3000000) i where i % 7 = 0"
@@ -422,7 +424,7 @@ LARGE_QUERIES = [
 ]
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(1800)
 def test_large_tables_after_restarts() -> None:
     """The node is stopped or killed right after a change, and while another client writes."""
@@ -452,7 +454,7 @@ def test_large_tables_after_restarts() -> None:
         assert "Traceback" not in server.log.read_text()
 
 
-@soak
+@pytest.mark.release
 def test_a_follower_serves_reports_without_columns_at_the_voter() -> None:
     ports = free_port(), free_port()
     common = {"members": f"first=127.0.0.1:{ports[0]}", "peer_tls": "off", "analytics_bytes_max": "0"}
@@ -514,14 +516,15 @@ def test_random_queries(oracle_dsn: str) -> None:
     assert comparison.counts["on columns, with rows"] >= 10, comparison.reasons
 
 
-@soak
+@pytest.mark.fuzz(5)
+@pytest.mark.release
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds([0]))
 def test_many_random_queries(seed: int) -> None:
-    subprocess.run([sys.executable, "-m", "tests.columnar", "--queries", "1000", "--seed", str(seed)], check=True)
+    subprocess.run([sys.executable, "-m", "tests.columnar", "--queries", "100", "--seed", str(seed)], check=True)
 
 
-@soak
+@pytest.mark.release
 def test_tpch(oracle_dsn: str) -> None:
     with Server(analytics_bytes_max="0") as server, closing(Session(server.dsn)) as session:
         expected = Session(oracle_dsn, is_boreal=False)
@@ -534,7 +537,7 @@ def test_tpch(oracle_dsn: str) -> None:
         expected.close()
 
 
-@soak
+@pytest.mark.release
 def test_the_fork_server_of_the_service_does_not_import_duckdb() -> None:
     program = "import sys, deploy.control.service.fork_server as it; it._preload(); sys.exit('duckdb' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -18,7 +18,6 @@ from deploy.tools.cli import parquet
 from deploy.tools.cli.main import main
 from tests.bucket import bucket
 from tests.server import Server
-from tests.soak import soak
 
 COLUMNS = [
     # PostgreSQL's type and value; DuckDB's type and text
@@ -123,7 +122,7 @@ def test_a_child_table_is_not_exported_with_its_parent(server: Server, tmp_path:
     assert output == "public.empty: 0 rows\npublic.heir: 2 rows\n"
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_export_to_a_bucket(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     with bucket() as environment:

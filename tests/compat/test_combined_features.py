@@ -29,9 +29,8 @@ from tests.compat import test_pg_dump
 from tests.frontend.stream.test_undo import commit, undo
 from tests.oracle import Oracle, icu_oracle, needs_icu
 from tests.server import Server
-from tests.soak import soak
 
-pytestmark = [soak, needs_icu, pytest.mark.timeout(900), pytest.mark.xdist_group("combined_features")]
+pytestmark = [pytest.mark.release, needs_icu, pytest.mark.timeout(900), pytest.mark.xdist_group("combined_features")]
 
 Connection = psycopg.Connection[Any]
 

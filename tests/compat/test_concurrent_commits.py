@@ -17,7 +17,7 @@ import pytest
 
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import needs_full_node
+from tests.tiers import needs_full_node
 
 pytestmark = pytest.mark.long
 

@@ -28,7 +28,7 @@ from tests.compat.differential import differences
 from tests.compat.test_pg_dump import run
 from tests.oracle import Oracle, needs_icu, oracle_with_extensions
 from tests.server import Server
-from tests.soak import examples
+from tests.tiers import examples
 
 Connection = psycopg.Connection[tuple[object, ...]]
 DIRECTORY = Path(__file__).parent / "contrib"

@@ -18,7 +18,6 @@ import pytest
 
 from tests.oracle import needs_icu, oracle_with_extensions
 from tests.server import Server
-from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
 
@@ -188,7 +187,7 @@ def duckdb() -> Path:
     return directory
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("kind", KEYS)
 def test_duckdb(boreal: Server, session: Connection, duckdb: Path, kind: str) -> None:
     rows = 20_000

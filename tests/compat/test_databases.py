@@ -25,7 +25,7 @@ import pytest
 from tests.compat.scenarios import run
 from tests.oracle import Oracle, client
 from tests.server import Server
-from tests.soak import soak
+from tests.tiers import seeds
 
 
 class Sessions:
@@ -319,7 +319,7 @@ def test_scenario_matches_postgresql(both: tuple[Sessions, Sessions], name: str)
 
 # ── random scenarios ──────────────────────────────────────────────────────────────────────────────────────────────
 
-SEEDS = range(200 if "TEST_SOAK" in os.environ else 4)
+SEEDS = seeds(range(4))
 STEPS = 120
 DATABASES = ("db1", "db2", "postgres")
 
@@ -388,6 +388,7 @@ CLEANING = """
     postgres: DROP TYPE IF EXISTS leak_a_type, leak_b_type"""
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("seed", SEEDS)
 def test_databases_are_isolated(both: tuple[Sessions, Sessions], seed: int) -> None:
     """PostgreSQL's results reflect one database only, so equal results show that no state leaks."""
@@ -453,7 +454,7 @@ def streamed(server: Server, query: str) -> list[str]:
     raise AssertionError("the stream has ended")
 
 
-@soak
+@pytest.mark.release
 def test_consumers_receive_only_their_own_database(tmp_path: Path) -> None:
     """Covers LISTEN, the HTTP stream, logical slots, sys.journal, and AS OF after a restart.
 

@@ -39,7 +39,7 @@ ENGINE = Path(__file__).with_name("debezium_engine.py")
 SECONDS_MAX = 300.0
 
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="installs Debezium; TEST_SOAK=1 runs it"),
+    pytest.mark.release,
     pytest.mark.skipif(shutil.which("java") is None, reason="Debezium needs Java 17"),
     pytest.mark.xdist_group("debezium"),
     pytest.mark.timeout(1800),

@@ -20,7 +20,7 @@ import pytest
 
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import SOAK, soak
+from tests.tiers import FUZZ
 
 REFUSALS = (psycopg.DataError, psycopg.IntegrityError, psycopg.ProgrammingError, psycopg.NotSupportedError)
 
@@ -187,9 +187,10 @@ def filled(forms: list[str], name: str) -> list[str]:
     return sorted(texts)
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("name", TYPES)
 def test_stored_values_are_valid(boreal: Server, oracle: Oracle, name: str) -> None:
-    forms = FORMS + [outer.replace("GOOD", f"({inner})") for outer, inner in product(FORMS, FORMS) if SOAK]
+    forms = FORMS + [outer.replace("GOOD", f"({inner})") for outer, inner in product(FORMS, FORMS) if FUZZ]
     wrong = []
     with scratch(boreal.dsn) as ours, scratch(oracle.dsn) as theirs:
         for each in (ours, theirs):
@@ -208,7 +209,9 @@ def test_stored_values_are_valid(boreal: Server, oracle: Oracle, name: str) -> N
     assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=[] if name == "short" else soak) for name in TYPES])
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[] if name == "short" else pytest.mark.release) for name in TYPES]
+)
 def test_results_of_functions_are_valid(boreal: Server, name: str) -> None:
     """PostgreSQL cannot judge this, because it omits the check in RETURN QUERY."""
     results = {}
@@ -226,10 +229,11 @@ def test_results_of_functions_are_valid(boreal: Server, name: str) -> None:
         assert not {text: value for text, value in results.items() if stored(connection, f"'{value}'") != value}
 
 
+@pytest.mark.fuzz
 def test_a_routine_may_have_the_name_of_any_built_in_function(boreal: Server) -> None:
     with scratch(boreal.dsn) as connection:
         names = ["pg_collation_for", "unnest", "count", "min", "format", "nextval", "pg_typeof", "a for b(any)"]
-        if SOAK:
+        if FUZZ:
             listed = "SELECT DISTINCT proname FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace"
             names += [name for (name,) in connection.execute(listed)]
         for name in names:

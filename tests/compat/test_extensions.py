@@ -17,7 +17,6 @@ import pytest
 from tests.compat.test_pg_dump import run
 from tests.oracle import needs_icu, oracle_with_extensions
 from tests.server import Server
-from tests.soak import soak
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
@@ -153,7 +152,7 @@ def test_schema_objects_that_use_extension_functions(session: Connection) -> Non
 PATTERNS = ("%word77 %", "word7_ other%", "%r77%", "%77", "a", "%", "", r"%\_über%", "%t 1", "WORD77", "%'%")
 
 
-@soak
+@pytest.mark.release
 def test_trigram_index(session: Connection) -> None:
     """A trigram index does not change the results of LIKE, ILIKE and %, and serves selective patterns."""
     session.execute(
@@ -195,7 +194,7 @@ CASELESS_TESTS = (
 """Conditions that hold for e = 'Ab' and f = 'aB' only with the operators of citext."""
 
 
-@pytest.mark.parametrize("target", ["boreal", pytest.param("postgresql", marks=[soak, needs_icu])])
+@pytest.mark.parametrize("target", ["boreal", pytest.param("postgresql", marks=[pytest.mark.release, needs_icu])])
 def test_a_dump_keeps_the_operators_of_citext(boreal: Server, target: str) -> None:
     """A dump has an empty search path, under which PostgreSQL would silently use the operators of text."""
     listed, options = ", ".join(CASELESS_TESTS), ("--quiet", "--set=ON_ERROR_STOP=1", "--no-align", "--tuples-only")

@@ -4,28 +4,22 @@ Method: see tests/compat/generated. A real PostgreSQL provides the expected resu
 on plain tables, on indexed tables, through views, over its own uncommitted writes, as a prepared statement, under
 EXPLAIN ANALYZE, and with ten other sets of literals. DML runs on both servers, and all rows are compared after each
 transaction. `comparison.EXPLAINED` lists the allowed differences with their reasons.
-
-Set GENERATED_SEED to reproduce a failure. With TEST_SOAK, the test runs 100,000 statements.
 """
 
 from __future__ import annotations
-
-import os
 
 import pytest
 
 from tests.compat.generated.comparison import Run
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.tiers import FUZZ, seeds
 
-SOAK = os.environ.get("TEST_SOAK") == "1"
-SEED = int(os.environ.get("GENERATED_SEED", "1"))
-SEEDS = range(SEED, SEED + (9 if SOAK else 1))
-QUERIES = 450 if SOAK else 15
+QUERIES = 60 if FUZZ else 15
 
 
-@pytest.mark.timeout(3600 if SOAK else 300)
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.fuzz(10)
+@pytest.mark.parametrize("seed", seeds([1]))
 def test_random_statements(boreal: Server, oracle: Oracle, seed: int) -> None:
     run = Run(seed, boreal.dsn, oracle.dsn)
     try:

@@ -20,9 +20,9 @@ from tests.compat.differential import differences
 from tests.compat.test_pg_dump import run
 from tests.oracle import Oracle, needs_icu, oracle_with_extensions
 from tests.server import Server
-from tests.soak import SOAK, soak
+from tests.tiers import FUZZ, SEED, salted
 
-CASES = 1000 if SOAK else 20
+CASES = 1000 if FUZZ else 20
 _UNUSUAL = ("1.0000005", "2.000002", "-0", "1e-7", "0.1", "1e300", "-1e308", "1e-300", "Infinity", "-Infinity", "NaN")
 _NUMBER_COUNTS = {"point": 2, "lseg": 4, "box": 4, "line": 4, "circle": 3}
 _FRAGMENTS = (*"((())),,,,,[]<>{} ", "1", "2", "-3.5", "1,2", "(1,2)", "(3,4)", "1e", "0x1p1", "inf", "nan", "1e999")
@@ -77,7 +77,7 @@ def _calls() -> Iterator[Case]:
             and not proc.name.endswith(("_in", "_out", "_recv"))
             and not proc.name.startswith(("gist", "spg"))
         ):
-            random = Random(procs.signature_of(proc))
+            random = Random(salted(procs.signature_of(proc)))
             arguments = ", ".join([f"${place}::{name}" for place, name in enumerate(types, 1)])
             for _ in range(CASES):
                 first, last = _value(random, types[0]), _value(random, types[-1])
@@ -86,13 +86,15 @@ def _calls() -> Iterator[Case]:
                 yield f"SELECT {proc.name}({arguments})", first, last
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 def test_functions(boreal: Server, oracle: Oracle) -> None:
     assert_same_results(boreal.dsn, oracle.dsn, _calls())
 
 
+@pytest.mark.fuzz
 def test_text_input(boreal: Server, oracle: Oracle) -> None:
-    random = Random(0)
+    random = Random(SEED)
     cases = []
     for name in map(procs.type_name, sorted(oids.GEOMETRIC_TYPES)):
         for _ in range(5 * CASES):
@@ -129,7 +131,7 @@ def _cube_argument(random: Random, type_name: str, dimensions: int, *, is_compar
 
 
 def _cube_calls() -> Iterator[Case]:
-    random = Random(0)
+    random = Random(SEED)
     for proc in (*procs.extension_procs()["cube"], *procs.extension_procs()["earthdistance"]):
         types = [procs.type_name(oid) for oid in proc.argument_types] or ["int4"]
         is_compared = proc.source.removeprefix("cube_") in ("eq", "ne", "lt", "le", "gt", "ge", "cmp")
@@ -145,6 +147,7 @@ def _cube_calls() -> Iterator[Case]:
         yield "SELECT $1::cube", "".join(parts), ""
 
 
+@pytest.mark.fuzz
 @needs_icu
 @pytest.mark.long
 def test_cube_and_earthdistance(boreal: Server, contrib: Oracle) -> None:
@@ -152,7 +155,7 @@ def test_cube_and_earthdistance(boreal: Server, contrib: Oracle) -> None:
 
 
 @needs_icu
-@pytest.mark.parametrize("mode", ["simple", pytest.param("extended", marks=soak)])
+@pytest.mark.parametrize("mode", ["simple", pytest.param("extended", marks=pytest.mark.release)])
 def test_cube_script(boreal: Server, contrib: Oracle, mode: str) -> None:
     assert not (found := differences(Path(__file__).with_name("cube.sql"), boreal.dsn, contrib.dsn, mode)), "\n".join(
         found

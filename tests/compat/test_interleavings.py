@@ -11,7 +11,6 @@ thousand cases.
 
 from __future__ import annotations
 
-import os
 import random
 import select
 import time
@@ -26,6 +25,7 @@ from psycopg import pq
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.tiers import seeds
 
 _SETUP = """
 DROP SCHEMA IF EXISTS turns CASCADE;
@@ -253,7 +253,7 @@ def test_lock_waiters_are_served_in_fifo_order(boreal: Server) -> None:
 
 # ── random interleavings ──────────────────────────────────────────────────────────────────────────────────────────
 
-_SEEDS = range(3000) if os.environ.get("TEST_SOAK") else (*range(6), 421)  # 421 needs `_with_retry`.
+_SEEDS = seeds([*range(6), 421])  # 421 needs `_with_retry`.
 
 _STATEMENTS = """
 UPDATE t SET v = v + 1 WHERE id = {a} RETURNING v
@@ -351,6 +351,7 @@ def random_interleaving(dsn: str, seed: int) -> tuple[list[tuple[int, str]], lis
         stage.close()
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("seed", _SEEDS)
 def test_random_interleaving_matches_postgresql(boreal: Server, oracle: Oracle, seed: int) -> None:
     steps, expected = random_interleaving(oracle.dsn, seed)

@@ -22,7 +22,7 @@ from frontend.types.trigrams import ascii_only, indexed_trigrams, similar_prefix
 from tests.compat.differential import differences
 from tests.oracle import Oracle, client, icu_oracle, needs_icu
 from tests.server import Server
-from tests.soak import needs_full_node, soak
+from tests.tiers import needs_full_node
 
 SCRIPTS = sorted((Path(__file__).parent / "icu").glob("*.sql"))
 ORDERED = ["_x", "10", "9", "Äpfel", "apple", "Apple", "eclair", "éclair", "Ölung", "zebra", "Zoo", "яблоко"]
@@ -234,7 +234,7 @@ def test_databases_have_their_own_locales_and_survive_a_dump(node: Server, conne
         assert column(other, "SELECT caseless = 'A' AND 'z' < 'ö' FROM many") == [True]
 
 
-@pytest.mark.parametrize(("first", "later"), [pytest.param("C", "", marks=soak), ("", "C")])
+@pytest.mark.parametrize(("first", "later"), [pytest.param("C", "", marks=pytest.mark.release), ("", "C")])
 def test_the_first_ddl_fixes_the_locale(first: str, later: str) -> None:
     with Server(locale=first) as server:
         with server.connect() as connection:
@@ -282,7 +282,7 @@ def with_icu() -> Iterator[Oracle]:
         yield server
 
 
-@soak
+@pytest.mark.release
 @needs_icu
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.stem)
 def test_scripts(with_icu: Oracle, script: Path) -> None:
@@ -298,7 +298,7 @@ ALPHABETS = (
 )  # fmt: skip
 
 
-@soak
+@pytest.mark.release
 @needs_icu
 @pytest.mark.timeout(900)
 def test_100000_strings(node: Server, with_icu: Oracle) -> None:

@@ -6,7 +6,6 @@ setting is refused. Method: random texts of quotes, escapes and comments run on 
 
 from __future__ import annotations
 
-import os
 import random
 
 import psycopg
@@ -17,6 +16,7 @@ from frontend.sql.parser.nonstandard_strings import CHARACTERS_MAX, MARKS_MAX
 from frontend.sql.parser.redaction import format_for_log
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.tiers import FUZZ, SEED
 
 OFF = "-c standard_conforming_strings=off"
 INSIDE = ("\\", "\\\\", "\\'", "''", "'", '"', "n", "é", "\\47", "\n", "'\n'", "--", "/*", "*/", "$$", "$a$", ", ")
@@ -33,11 +33,12 @@ def rows(connection: psycopg.Connection[tuple[object, ...]], sql: str) -> object
         return None
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("mode", [OFF, ""])
 def test_strings_end_where_they_do_in_postgresql(boreal: Server, oracle: Oracle, mode: str) -> None:
-    choices = random.Random(0).choices
+    choices = random.Random(SEED).choices
     with boreal.connect(options=mode) as ours, psycopg.connect(oracle.dsn, options=mode, autocommit=True) as theirs:
-        for _ in range(2000 if os.environ.get("TEST_SOAK") else 100):
+        for _ in range(2000 if FUZZ else 100):
             sql = "SELECT " + ", ".join(form.format("".join(choices(INSIDE, k=3))) for form in choices(FORMS, k=2))
             assert rows(ours, sql) == rows(theirs, sql), sql
 

@@ -8,7 +8,6 @@ tested with the real drivers, and message order with a raw protocol client.
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
 import time
 from collections.abc import Iterator
@@ -128,7 +127,7 @@ def test_notifications_per_transaction_are_limited(boreal: Server) -> None:
         client.execute("select count(pg_notify('x', g::text || repeat('x', 7000))) from generate_series(1, 100) g")
 
 
-@pytest.mark.skipif("TEST_SOAK" not in os.environ, reason="sends a lot")
+@pytest.mark.release
 def test_listener_that_falls_behind_is_disconnected(boreal: Server) -> None:
     """A session's notification queue is bounded, and a client that misses notifications must find out."""
     with boreal.connect() as sender, closing(boreal.connect()) as listener:
@@ -172,7 +171,7 @@ def test_asyncpg_receives_notifications(boreal: Server) -> None:
     assert asyncio.run(listen()) == [("news", "one"), ("news", "two")]
 
 
-@pytest.mark.skipif("TEST_SOAK" not in os.environ, reason="installs a package with npm")
+@pytest.mark.release
 def test_node_postgres_receives_notifications(boreal: Server, tmp_path: Path) -> None:
     subprocess.run(["npm", "install", "--silent", "pg@8"], cwd=tmp_path, check=True)
     script = tmp_path / "listen.js"

@@ -18,9 +18,8 @@ from tests.compat.random_security import renames
 from tests.compat.random_security.sessions import ROLES, Both, Session
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.timeout(1800), pytest.mark.xdist_group("old_definitions")]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1800), pytest.mark.xdist_group("old_definitions")]
 
 SCHEMA = """
 CREATE SCHEMA s; GRANT ALL ON SCHEMA s TO PUBLIC; CREATE SCHEMA fixed; GRANT USAGE ON SCHEMA fixed TO PUBLIC;

@@ -16,7 +16,7 @@ import pytest
 from deploy.server.data.verify import verify_directory
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import needs_full_node
+from tests.tiers import needs_full_node
 
 SETUP = """
 CREATE SCHEMA streamed; SET search_path = streamed;

@@ -7,7 +7,6 @@ soak` uses scale 10.
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 
@@ -16,10 +15,10 @@ import pytest
 from loadtest.compare import TOTALS
 from tests.oracle import client
 from tests.server import Server
+from tests.tiers import FUZZ
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
-SCALE = 10 if SOAK else 1
-SECONDS = 5 if SOAK else 1
+SCALE = 10 if FUZZ else 1
+SECONDS = 5 if FUZZ else 1
 
 
 def pgbench(server: Server, *arguments: str) -> str:
@@ -49,10 +48,13 @@ def totals(server: Server) -> tuple[object, ...]:
     return row
 
 
+@pytest.mark.fuzz
 @pytest.mark.xdist_group("pgbench")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("protocol", ["simple", "extended", "prepared"])
-@pytest.mark.parametrize("clients", [1, 8, 64] if SOAK else [8])
+@pytest.mark.parametrize(
+    "clients", [pytest.param(1, marks=pytest.mark.release), 8, pytest.param(64, marks=pytest.mark.release)]
+)
 @pytest.mark.parametrize("script", [["-S"], [], ["-N"]], ids=["select-only", "tpcb-like", "simple-update"])
 def test_scripts(loaded: Server, script: list[str], clients: int, protocol: str) -> None:
     before = totals(loaded)

@@ -21,7 +21,6 @@ import pytest
 from tests.compat.test_pg_dump import run
 from tests.oracle import client, needs_icu, oracle_with_extensions
 from tests.server import Server
-from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
 
@@ -90,7 +89,7 @@ def test_drivers_can_probe_for_missing_members(session: Connection) -> None:
         assert outcome(session, f"SELECT {probe}") is None
 
 
-@soak
+@pytest.mark.release
 @needs_icu
 def test_the_expected_values_are_those_of_pgvector() -> None:
     with oracle_with_extensions() as server, psycopg.connect(server.dsn, autocommit=True) as connection:

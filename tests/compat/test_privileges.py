@@ -7,7 +7,6 @@ statement cannot skip its privilege check unnoticed.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 
 import psycopg
@@ -22,10 +21,11 @@ from tests.compat import privilege_matrix
 from tests.compat.privilege_matrix import STATEMENTS, Case
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.tiers import FUZZ
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
-SHARE = 1 if os.environ.get("TEST_SOAK") else 20
+SHARE = 1 if FUZZ else 20
 """Sampling interval: each case with grants runs every n-th statement, at a different offset than the last case."""
 
 MISSING = {
@@ -83,6 +83,7 @@ def _alike(statement: str, case: Case, theirs: str, ours: str) -> bool:
     return ours == theirs.replace('column "tableoid" of', 'column "a" of')
 
 
+@pytest.mark.fuzz
 def test_matrix(servers: tuple[Connection, Connection]) -> None:
     different = []
     cells = 0

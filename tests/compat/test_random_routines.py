@@ -1,7 +1,7 @@
 """Routines and triggers that read and write the calling statement's table give PostgreSQL's results.
 
 Method: see tests/compat/random_routines. A few cases run on a node with tiny thresholds, which `boreal verify` then
-checks. With TEST_SOAK, 200 run. `python -m tests.compat.random_routines --minutes 60` runs as many as time allows.
+checks. `python -m tests.compat.random_routines --minutes 60` runs as many as time allows.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import pytest
 
 from tests.compat.random_routines.__main__ import run_round
 from tests.oracle import Oracle
-from tests.soak import SOAK
+from tests.tiers import FUZZ, seeds
 
 
-@pytest.mark.timeout(3600 if SOAK else 300)
-def test_random_routines_and_triggers(oracle: Oracle) -> None:
+@pytest.mark.fuzz(10)
+@pytest.mark.parametrize("first", seeds([1], 4))
+def test_random_routines_and_triggers(oracle: Oracle, first: int) -> None:
     counts: Counter[str] = Counter()
-    found = list(run_round(range(1, 201 if SOAK else 5), oracle.dsn, counts, is_tiny=True))
+    found = list(run_round(range(first, first + 4), oracle.dsn, counts, is_tiny=True))
     assert not found, "\n\n".join(found[:3])
-    assert counts["waits"]
-    assert counts["27000"]
+    assert FUZZ or (counts["waits"] and counts["27000"])

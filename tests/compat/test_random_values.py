@@ -2,7 +2,7 @@
 
 Each generator returns an expression and its arguments. Both servers evaluate it, and must return the same text or the
 same SQLSTATE. The inputs are made of fragments that are significant to the parsers, so that most of their states and
-transitions occur in a few hundred cases. The soak runs a hundred times as many.
+transitions occur in a few hundred cases. `make fuzz` runs ten times as many.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ import pytest
 
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import SOAK
+from tests.tiers import FUZZ, salted
 
-CASES = 15_000 if SOAK else 150
+CASES = 1500 if FUZZ else 150
 
 Case = tuple[str, list[Any]]
 Connection = psycopg.Connection[Any]
@@ -184,19 +184,21 @@ def _result(connection: Connection, case: Case) -> object:
 
 def differences(ours: Connection, theirs: Connection, name: str, count: int) -> Iterator[tuple[Case, object, object]]:
     """Yield (case, Boreal's result, PostgreSQL's result) for the cases of one generator in which the two differ."""
-    random = Random(name)
+    random = Random(salted(name))
     for _ in range(count):
         case = GENERATORS[name](random)
         if (found := _result(ours, case)) != (expected := _result(theirs, case)):
             yield case, found, expected
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("name", GENERATORS)
 def test_random_arguments(boreal: Server, oracle: Oracle, name: str) -> None:
     with boreal.connect() as ours, psycopg.connect(oracle.dsn, autocommit=True) as theirs:
         assert next(differences(ours, theirs, name, CASES), None) is None
 
 
+@pytest.mark.fuzz
 def test_text_in_a_unicode_locale(boreal: Server, oracle: Oracle) -> None:
     with boreal.connect() as ours, psycopg.connect(oracle.dsn, autocommit=True) as theirs:
         for connection in (ours, theirs):

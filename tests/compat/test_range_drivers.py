@@ -21,7 +21,6 @@ from psycopg.types.range import Range, RangeInfo, register_range
 from sqlalchemy.dialects import postgresql
 
 from tests.server import Server
-from tests.soak import soak
 
 DAY, LATER = datetime.date(2024, 1, 1), datetime.date(2024, 2, 1)
 NOON = datetime.datetime(2024, 1, 1, 12, tzinfo=datetime.UTC)
@@ -95,7 +94,7 @@ def test_user_defined_range_types(boreal: Server) -> None:
         connection.execute("DROP TABLE measured; DROP TYPE floatrange")
 
 
-@soak
+@pytest.mark.release
 def test_ranges_from_a_forked_worker(boreal: Server) -> None:
     """A long-running statement is offloaded to a forked worker, which returns the range values."""
     with boreal.connect() as connection:

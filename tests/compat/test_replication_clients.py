@@ -8,7 +8,6 @@ separately.
 
 from __future__ import annotations
 
-import os
 import re
 import select
 import subprocess
@@ -202,7 +201,7 @@ def values_of_transactions(boreal: Server, count: int) -> list[int]:
 # ── Node.js ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="installs packages with npm")
+@pytest.mark.release
 def test_nodejs_client(boreal: Server, followed: psycopg.Connection[Any], tmp_path: Path) -> None:
     """The npm package pg-logical-replication streams from a slot that was created with SQL."""
     subprocess.run(["npm", "install", "--silent", "pg-logical-replication@2.5"], cwd=tmp_path, check=True)

@@ -18,7 +18,7 @@ from psycopg import pq
 
 from tests.frontend.offload.test_workers import metric, wait_until
 from tests.server import Server
-from tests.soak import needs_full_node
+from tests.tiers import needs_full_node
 
 START = "START_REPLICATION SLOT stream LOGICAL 0/0 (proto_version '1', publication_names 'stream')"
 SECONDS_MAX = 30.0
@@ -236,9 +236,7 @@ def test_stream_enforces_the_session_privileges(boreal: Server, setup: Connectio
     assert refused.status == pq.ConnStatus.BAD
 
 
-@pytest.mark.skipif(
-    not os.environ.get("TEST_SOAK"), reason="tests/cluster/test_consumers.py has two kills in every run"
-)
+@pytest.mark.release
 def test_node_shutdown_and_crash() -> None:
     """A streaming client receives an error when the node drains.
 

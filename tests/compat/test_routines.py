@@ -21,7 +21,6 @@ from psycopg import errors
 
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
 
@@ -320,7 +319,7 @@ def test_no_action_needs_ownership_of_partitions(session: Connection) -> None:
         pytest.param(
             "FOR i IN 1..70 LOOP EXECUTE format('CREATE TABLE c%s (); COMMENT ON TABLE c%1$s IS %L', i, "
             "repeat('x', 1000000)); END LOOP",
-            marks=soak,
+            marks=pytest.mark.release,
         ),
         "PERFORM set_config('application_name', repeat('é', 1 << 20), true)",
         "PERFORM set_config(repeat('a.', 1 << 20) || 'a', '', true)",

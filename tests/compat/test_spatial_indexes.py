@@ -15,11 +15,11 @@ import psycopg
 import pytest
 
 from tests.server import Server
-from tests.soak import SOAK
+from tests.tiers import FUZZ, salted
 
 Connection = psycopg.Connection[Any]
 
-ROWS, QUERIES = (1500, 60) if SOAK else (200, 6)
+ROWS, QUERIES = (1500, 60) if FUZZ else (200, 6)
 OVERLAPS = {
     "point": [("<@", "box"), ("<@", "circle"), ("<@", "polygon"), ("~=", "point")],
     "box": [("&&", "box"), ("<@", "box"), ("@>", "box"), ("@>", "point"), ("~=", "box")],
@@ -54,10 +54,11 @@ def _plan(session: Connection, query: str) -> str:
     return "\n".join([line for (line,) in session.execute(f"EXPLAIN {query}".encode())])
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @pytest.mark.parametrize("type_name", OVERLAPS)
 def test_searches_agree_with_scans(session: Connection, type_name: str) -> None:
-    random = Random(type_name)
+    random = Random(salted(type_name))
     values = [_value(random, type_name) for _ in range(ROWS)]
     session.execute(
         f"CREATE TABLE plain (id bigint PRIMARY KEY, v {type_name}); CREATE TABLE t (LIKE plain INCLUDING ALL)"

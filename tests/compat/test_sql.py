@@ -17,7 +17,7 @@ import pytest
 from tests.compat.differential import differences
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import sample, soak
+from tests.tiers import sample
 
 SCRIPTS = sorted((Path(__file__).parent / "sql").glob("*.sql"))
 
@@ -39,7 +39,7 @@ WITH_OIDS = (
 
 def _runs() -> Iterator[object]:
     for script in SCRIPTS:
-        repeated = {"extended": [soak], "binary": [pytest.mark.long, *sample(script.stem, 4)]}
+        repeated = {"extended": [pytest.mark.release], "binary": [pytest.mark.long, *sample(script.stem, 4)]}
         for mode, marks in {"simple": [], **repeated}.items():
             yield pytest.param(script, mode, marks=marks, id=f"{script.stem}-{mode}")
 

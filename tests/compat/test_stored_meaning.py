@@ -27,10 +27,10 @@ from frontend.sql.parser.statements import parse
 from tests.compat.differential import Side, parse_script
 from tests.compat.test_sql import SCRIPTS
 from tests.server import Server
-from tests.soak import IS_MAKE_TEST, SOAK
+from tests.tiers import FUZZ
 
 Connection = psycopg.Connection[Any]
-SLICE = ("stored_forms",) if IS_MAKE_TEST else ("enums", "stored_forms")
+SLICE = ("stored_forms",)
 _SKIPPED = re.compile(
     r"\bpg_(?!typeof|input)|information_schema|\b(xmax|ctid)\b|random|current_query|\bINTO\b", re.IGNORECASE
 )
@@ -129,8 +129,9 @@ def _changes(connection: Connection, sql: str) -> Iterator[str]:
             yield f"ALTER TABLE {table} RENAME {quote_identifier(old)} TO {name}"
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
-@pytest.mark.parametrize("script", [each for each in SCRIPTS if SOAK or each.stem in SLICE], ids=lambda path: path.stem)
+@pytest.mark.parametrize("script", [each for each in SCRIPTS if FUZZ or each.stem in SLICE], ids=lambda path: path.stem)
 def test_script(boreal: Server, script: Path) -> None:
     found: list[str] = []
     with closing(Side(boreal.dsn, script.stem, "simple")) as side:

@@ -7,7 +7,6 @@ subscribe, and the sorted rows of each table are compared.
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import time
@@ -22,10 +21,9 @@ from loadtest.postgresql import INSTALLED, INSTALLED_LATER
 from tests.compat.test_pgbench import pgbench
 from tests.oracle import Oracle, client
 from tests.server import Server
-from tests.soak import soak
 from tests.stopwatch import stopwatch
+from tests.tiers import FUZZ
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
 EQUAL_SECONDS_MAX = 60.0
 
 SETTINGS = {"fsync": "off", "timezone": "UTC", "lc_messages": "C", "wal_retrieve_retry_interval": "200ms"}
@@ -127,7 +125,7 @@ class Pair:
 
 
 @pytest.fixture(
-    scope="module", params=[INSTALLED, INSTALLED_LATER] if SOAK else [INSTALLED], ids=["16", "18"][: 1 + SOAK]
+    scope="module", params=[INSTALLED, pytest.param(INSTALLED_LATER, marks=pytest.mark.release)], ids=["16", "18"]
 )
 def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
     with (
@@ -156,13 +154,14 @@ def test_documented_example_works(pair: Pair) -> None:
     pair.theirs.execute("truncate account")  # The other subscription will copy this table too.
 
 
-@soak
+@pytest.mark.fuzz
+@pytest.mark.release
 def test_initial_copy_concurrent_with_pgbench(pair: Pair) -> None:
     pgbench(pair.node, "-i", "-q", "-s", "1")
     subprocess.run([client("pgbench"), "-i", "-I", "dtp", "-q", pair.subscriber.dsn], check=True, capture_output=True)
     running = subprocess.Popen(
         [client("pgbench"), "-h", "127.0.0.1", "-p", str(pair.node.port), "-U", "postgres", "-n", "-c", "4"]
-        + ["-T", "20" if SOAK else "3", "--max-tries=100", "postgres"],
+        + ["-T", "20" if FUZZ else "3", "--max-tries=100", "postgres"],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
     )
@@ -286,8 +285,9 @@ def test_ddl_while_streaming(pair: Pair) -> None:
     pair.wait_until_equal("d")
 
 
+@pytest.mark.fuzz
 def test_a_large_transaction(pair: Pair) -> None:
-    count = 1_000_000 if SOAK else 30_000
+    count = 1_000_000 if FUZZ else 30_000
     pair.both("create table large (id int primary key, v text)")
     pair.theirs.execute("alter subscription s refresh publication")
     pair.ours.execute(f"insert into large select g, md5(g::text) from generate_series(1, {count}) g")  # type: ignore[call-overload]
@@ -297,12 +297,13 @@ def test_a_large_transaction(pair: Pair) -> None:
     pair.wait_until_equal("large")
 
 
-@soak
+@pytest.mark.fuzz
+@pytest.mark.release
 def test_replication_resumes_after_either_side_is_killed(pair: Pair) -> None:
     pair.both("create table k (id int primary key, v int)")
     pair.theirs.execute("alter subscription s refresh publication")
     pair.ours.execute("insert into k select g, 0 from generate_series(1, 50) g")
-    for turn in range(20 if SOAK else 3):
+    for turn in range(20 if FUZZ else 3):
         for value in range(100):
             pair.ours.execute("update k set v = v + 1 where id = %s", (value % 50 + 1,))
             if value == 50:

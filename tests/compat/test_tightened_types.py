@@ -11,7 +11,6 @@ import pytest
 from tests.compat.random_security.sessions import Pair
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import SOAK
 
 SETUP = """
 CREATE DOMAIN d AS text; CREATE DOMAIN outer_d AS text CHECK (VALUE::d <> ''); CREATE TYPE c AS (a varchar(9));
@@ -47,7 +46,9 @@ PLACES = {
 }
 
 
-@pytest.mark.parametrize("place", PLACES if SOAK else ["policy", "view"])
+@pytest.mark.parametrize(
+    "place", [pytest.param(each, marks=() if each in ("policy", "view") else pytest.mark.release) for each in PLACES]
+)
 @pytest.mark.parametrize("condition", CHANGES)
 def test_the_row_stays_hidden(boreal: Server, oracle: Oracle, condition: str, place: str) -> None:
     with Pair(boreal.dsn, oracle.dsn) as pair:

@@ -19,7 +19,6 @@ from psycopg.types.composite import CompositeInfo, register_composite
 from psycopg.types.enum import EnumInfo, register_enum
 
 from tests.server import Server
-from tests.soak import soak
 
 SCHEMA = """
 CREATE TYPE mood AS ENUM ('sad', 'ok', 'happy');
@@ -138,7 +137,7 @@ def test_as_of_reads_use_the_enum_labels_of_that_time(made: psycopg.Connection[t
         made.execute(f"SELECT count(*) FROM person WHERE now < 'great' {past}")
 
 
-@soak
+@pytest.mark.release
 def test_types_survive_a_restart() -> None:
     """Types, enum order and domain constraints persist, and the storage view matches the journal."""
     with Server() as server:

@@ -37,6 +37,7 @@ BUCKET = "s3://backups/shop"
 MISSING = [tool for tool in TOOLS if shutil.which(tool) is None] + (["root"] if os.geteuid() else [])
 
 pytestmark = [
+    pytest.mark.release,
     pytest.mark.timeout(5400),  # may have to wait for another run to release the hosts
     pytest.mark.skipif(bool(MISSING), reason=f"hosts for tests need {', '.join(MISSING)}"),
 ]

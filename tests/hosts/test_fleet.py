@@ -34,7 +34,6 @@ from tests.docs.transcript import code_blocks
 from tests.hosts.fleet_load import Load, Route
 from tests.hosts.machines import Machine, Machines
 from tests.hosts.test_deploy import MISSING, ROOT, altered
-from tests.soak import soak
 
 ADDRESSES = {f"east{number}": f"10.0.1.{number}" for number in range(1, 5)} | {"ohio1": "10.0.2.1", "west1": "10.0.3.1"}
 REGIONS = {EAST: ["east1", "east2", "east3", "east4"], OHIO: ["ohio1"], WEST: ["west1"]}
@@ -42,6 +41,7 @@ SPARE = f'east4 = {{ address = "10.0.1.4", region = "{EAST}", zone = "d" }}\n'
 FAULT_SECONDS = 10
 
 pytestmark = [
+    pytest.mark.release,
     pytest.mark.timeout(2400),
     pytest.mark.skipif(bool(MISSING), reason=f"hosts for tests need {', '.join(MISSING)}"),
 ]
@@ -216,7 +216,7 @@ def measured(what: str, loads: list[Load]) -> Iterator[None]:
     print(f"{time.strftime('%T')} {what:30} {(now_us() - began_us) / 1e6:4.0f} s, {machine}; gaps in s: {gaps}")
 
 
-@soak
+@pytest.mark.release
 def test_fifty_clusters_survive_faults_and_an_upgrade(operator: Operator, tmp_path: Path) -> None:
     following = altered(operator.package, "following", ("\nclass Node:", "\n\nclass Node:"))
     text = operator.inventory.read_text()

@@ -14,7 +14,6 @@ import pytest
 
 from loadtest.target import foreign_environment
 from tests.server import Server
-from tests.soak import soak
 
 ROOT = Path(__file__).parent.parent.parent
 
@@ -35,7 +34,7 @@ def _run(server: Server, seconds: int) -> dict[tuple[str, str], dict[str, int]]:
     return {(entry["method"], entry["name"]): entry for entry in json.loads(done.stdout)}
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.xdist_group("locust")
 def test_both_workloads_run_without_failures() -> None:
     assert _holds(seconds=4) or _holds(seconds=30)

@@ -6,7 +6,6 @@ PostgreSQL and do a short run.
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 
@@ -20,7 +19,6 @@ from tests.loadtest.test_side_by_side import run
 from tests.server import Server
 
 pytestmark = pytest.mark.xdist_group("side_by_side")
-soak = pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
 
 
 def test_more_than_fifty_statements_with_unique_names() -> None:
@@ -63,7 +61,7 @@ def test_probes_detect_a_stall_and_a_statement_can_be_canceled() -> None:
             assert ended.ending_seconds is not None
 
 
-@soak
+@pytest.mark.release
 def test_expected_results_match_postgresql() -> None:
     output = run(
         "loadtest.noisy_neighbor", "--nodes", "postgresql", "--quick", "--wait-ms", "100000", "--end-seconds", "100"
@@ -71,7 +69,7 @@ def test_expected_results_match_postgresql() -> None:
     assert "answered" not in output
 
 
-@soak
+@pytest.mark.release
 def test_short_run() -> None:
     assert "1 of 1 statements keep all bounds" in run(
         "loadtest.noisy_neighbor", "--quick", "--only", "LIKE", "--wait-ms", "100000"

@@ -7,7 +7,6 @@ PostgreSQL standbys.
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,6 @@ from loadtest.regions.measure import ROWS, Times, print_table
 from tests.loadtest.test_side_by_side import run
 
 pytestmark = pytest.mark.xdist_group("side_by_side")
-soak = pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
 
 
 def test_percentiles(capsys: pytest.CaptureFixture[str]) -> None:
@@ -34,7 +32,7 @@ def test_theoretical_latencies_match_the_architecture_document() -> None:
     }
 
 
-@soak
+@pytest.mark.release
 def test_latency(tmp_path: Path) -> None:
     file = tmp_path / "cells"
     output = run("loadtest.regions", "latency", "--settings", "plain", "--count", "10", "--json", str(file))
@@ -44,27 +42,27 @@ def test_latency(tmp_path: Path) -> None:
     assert other["commit"]["p50_ms"] >= other["theory_ms"] == 24
 
 
-@soak
+@pytest.mark.release
 def test_hot(tmp_path: Path) -> None:
     file = tmp_path / "figures"
     run("loadtest.regions", "hot", "--sessions", "2", "--seconds", "2", "--json", str(file))
     assert all(region["committed"] and not region["others"] for region in json.loads(file.read_text())["regions"])
 
 
-@soak
+@pytest.mark.release
 def test_reads() -> None:
     output = run("loadtest.regions", "reads", "--settings", "plain by clock", "clock", "--count", "300")
     assert "n2 set -100ms off" in output
     assert "n2 started -100ms off" in output
 
 
-@soak
+@pytest.mark.release
 def test_join(tmp_path: Path) -> None:
     output = run("loadtest.regions", "join", "--events", "5000", "--before", "3")
     assert "has a vote" in output
 
 
-@soak
+@pytest.mark.release
 def test_replicated() -> None:
     arguments = ["--replicated", "--scale", "1", "--seconds", "1", "--rounds", "1", "--clients", "4"]
     assert "lowest ratio" in run("loadtest.compare", *arguments)

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from loadtest.report.page import SECTIONS, render
 from loadtest.report.results import Measurement, fingerprint, format_number, read
 from tests.loadtest.test_side_by_side import ROOT, run
-from tests.soak import soak
 
 REFERENCE = ROOT / "docs" / "reference"
 
@@ -76,7 +75,7 @@ def test_numbers_have_three_significant_digits(value: float, text: str) -> None:
     assert format_number(value) == text
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(1300)
 @pytest.mark.xdist_group("side_by_side")
 def test_quick_run_and_deterministic_rendering(tmp_path: Path) -> None:

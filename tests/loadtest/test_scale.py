@@ -13,9 +13,8 @@ import pytest
 
 from loadtest.scale import inserts, pushdown, storage, throughput
 from loadtest.scale.cluster import cluster
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.xdist_group("scale"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.release, pytest.mark.xdist_group("scale"), pytest.mark.timeout(600)]
 
 
 @pytest.fixture

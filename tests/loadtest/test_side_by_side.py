@@ -6,7 +6,6 @@ Method: with TEST_SOAK=1, run each script on a small data set and check its outp
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -32,7 +31,7 @@ def run(module: str, *arguments: str, timeout_seconds: int = 800) -> str:
     return done.stdout
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
+@pytest.mark.release
 @pytest.mark.xdist_group("side_by_side")
 def test_compare(tmp_path: Path) -> None:
     arguments = ["--scale", "1", "--seconds", "1", "--rounds", "1", "--clients", "4", "--json", str(tmp_path / "cells")]
@@ -48,7 +47,7 @@ def test_compare(tmp_path: Path) -> None:
     assert all(cell["boreal_failed"] == 0 for cell in cells if cell["script"] != "tpcb-like")
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
+@pytest.mark.release
 @pytest.mark.xdist_group("side_by_side")
 def test_figures(tmp_path: Path) -> None:
     output = run("loadtest.single_node", "--rows", "20000", "--seconds", "1", "--json", str(tmp_path / "figures"))
@@ -58,7 +57,7 @@ def test_figures(tmp_path: Path) -> None:
     assert figures["boreal"]["aggregates_finished"] > 0
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
+@pytest.mark.release
 @pytest.mark.xdist_group("side_by_side")
 def test_applications(tmp_path: Path) -> None:
     """The script itself fails if the servers return different results."""
@@ -67,7 +66,7 @@ def test_applications(tmp_path: Path) -> None:
     assert len(json.loads((tmp_path / "times").read_text())) == 50
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
+@pytest.mark.release
 @pytest.mark.xdist_group("side_by_side")
 def test_compare_against_a_commit(tmp_path: Path) -> None:
     arguments = ["--scale", "1", "--seconds", "1", "--rounds", "2", "--clients", "4", "--protocols", "prepared"]
@@ -78,7 +77,7 @@ def test_compare_against_a_commit(tmp_path: Path) -> None:
     assert all(cell[name] > 0 for cell in cells for name in ("baseline_tps", "tps", "baseline_cpu_us", "cpu_us"))
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
+@pytest.mark.release
 @pytest.mark.xdist_group("side_by_side")
 def test_applications_against_a_commit(tmp_path: Path) -> None:
     arguments = ["--orders", "300", "--rounds", "2", "--only", "order list", "--json", str(tmp_path / "times")]

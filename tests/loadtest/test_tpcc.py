@@ -19,7 +19,6 @@ from loadtest.tpcc.tables import load
 from loadtest.tpcc.values import Scale, TpccRandom
 from tests.loadtest.test_side_by_side import run
 from tests.server import Server
-from tests.soak import soak
 
 pytestmark = pytest.mark.xdist_group("tpcc")  # so that the tables are loaded only once
 
@@ -102,7 +101,7 @@ def _client(server: Server, number: int) -> list[transactions.Kind]:
     return committed
 
 
-@soak
+@pytest.mark.release
 def test_side_by_side() -> None:
     """Run the Locust users on both servers. The command fails if a transaction or a condition does."""
     assert run("loadtest.tpcc", "--quick").count("all consistency conditions hold") == 2

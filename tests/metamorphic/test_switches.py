@@ -36,7 +36,7 @@ from loadtest.target import free_port
 from storage import optimizations
 from tests.deploy.server.node.test_workers import sessions
 from tests.server import Server
-from tests.soak import needs_full_node, soak
+from tests.tiers import needs_full_node
 
 TABLES = """
 create table t (id int primary key, a int, b int, s text, d date, n numeric, tags int[]);
@@ -383,7 +383,7 @@ def test_forking(off: str) -> None:
 
 @pytest.mark.long
 @needs_full_node("it starts a single node with workers")
-@pytest.mark.parametrize("off", [pytest.param("shared_position", marks=soak), ""])
+@pytest.mark.parametrize("off", [pytest.param("shared_position", marks=pytest.mark.release), ""])
 def test_shared_position(off: str) -> None:
     """A worker that is not behind reads its cached rows while the main process is stopped."""
     with Server(workers="2", optimizations_off=off) as server, sessions(server, 2) as (main, other):

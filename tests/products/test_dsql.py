@@ -14,10 +14,9 @@ import pytest
 
 from tests.products.dsql import CLIENTS, UNSHARE
 from tests.products.products import PROGRAMS, Product, environment
-from tests.soak import soak
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("target", ["dsql-strict", "serve"])
 @pytest.mark.parametrize("client", CLIENTS, ids=lambda client: client.name)

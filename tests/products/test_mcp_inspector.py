@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -32,7 +31,7 @@ def has_node() -> bool:
     return tuple(map(int, version[1:].split(".")[:2])) >= NODE_VERSION_MIN
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="installs the Inspector; TEST_SOAK=1 runs it")
+@pytest.mark.release
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("transport", ["http", "stdio"])
 def test_the_inspector_does_the_tasks(transport: str, tmp_path: Path) -> None:

@@ -5,7 +5,6 @@ These tests are part of `make soak` because they install the products first.
 
 from __future__ import annotations
 
-import os
 import shutil
 
 import pytest
@@ -14,7 +13,7 @@ from tests.products.products import PRODUCTS, Product, try_out
 from tests.server import Server
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="installs products; TEST_SOAK=1 runs it")
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("product", PRODUCTS, ids=lambda product: product.name)
 def test_product(product: Product) -> None:

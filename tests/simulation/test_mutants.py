@@ -8,8 +8,6 @@ Method: run seeds until a check fails, and print how many were needed (`pytest -
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
 from tests.simulation.mutants import MUTANTS, seeds_needed
@@ -33,12 +31,15 @@ SLOW = {
     "lead_is_lease",
 }
 """Mutants that are within `QUICK_SEEDS_MAX` but take so long that they run only in the soak test."""
-SOAK = os.environ.get("TEST_SOAK") == "1"
 
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
-    "name", [name for name in MUTANTS if SOAK or (MUTANTS[name].seeds_max <= QUICK_SEEDS_MAX and name not in SLOW)]
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.release if mutant.seeds_max > QUICK_SEEDS_MAX or name in SLOW else ())
+        for name, mutant in MUTANTS.items()
+    ],
 )
 def test_mutant_is_caught(name: str) -> None:
     mutant = MUTANTS[name]

@@ -19,7 +19,7 @@ from tests.simulation.cluster import SimulatedNode
 from tests.simulation.loop import SimulatedLoop
 from tests.simulation.run import Plan, deterministic_world, run_seed
 from tests.simulation.stage import Stage
-from tests.soak import soak
+from tests.tiers import seeds
 
 Scene = Callable[[Stage, SimulatedNode, SimulatedNode, SimulatedNode], Awaitable[None]]
 COMPACTED = 600
@@ -146,14 +146,14 @@ async def differ(
     ("lost", "other"),
     [
         *itertools.product((1, 3), (1, 3)),
-        *[pytest.param(*each, marks=soak) for each in [(COMPACTED, 1), (1, COMPACTED)]],
+        *[pytest.param(*each, marks=pytest.mark.release) for each in [(COMPACTED, 1), (1, COMPACTED)]],
     ],
 )
 def test_a_member_that_differs_stops_and_keeps_its_commits(lost: int, other: int, elections: tuple[int, int]) -> None:
     play(partial(differ, lost, other, elections))
 
 
-@pytest.mark.parametrize("lost", [1, 3, pytest.param(COMPACTED, marks=soak)])
+@pytest.mark.parametrize("lost", [1, 3, pytest.param(COMPACTED, marks=pytest.mark.release)])
 def test_an_election_alone_replaces_no_applied_entry(lost: int) -> None:
     play(partial(differ, lost, 0, (0, 1)))
 
@@ -242,7 +242,8 @@ def test_a_member_that_differs_stops_if_it_has_removed_the_position_of_the_other
     play(scene)
 
 
-@pytest.mark.parametrize("seed", [1, *[pytest.param(each, marks=soak) for each in range(2, 25)]])
+@pytest.mark.fuzz
+@pytest.mark.parametrize("seed", seeds([1]))
 def test_old_images_among_other_faults(seed: int) -> None:
     result = run_seed(seed, Plan(seconds=6, pause_seconds=0.1, faults=("old_image", "crash", "isolate", "transfer")))
     assert not result.problems

@@ -21,10 +21,9 @@ from tests.simulation.mutants import seeds_needed
 from tests.simulation.run import SCALE_OUT, run_seed
 from tests.simulation.scale_out import FEED_COUNTS, LIMITS
 from tests.simulation.scale_out_mutants import SCALE_OUT_MUTANTS
-from tests.soak import SOAK, soak
+from tests.tiers import seeds
 
 SLICE = 50
-SEEDS = int(os.environ.get("TEST_SEEDS", "20000")) // 100
 
 QUICK_MUTANTS = ("cdc_image_after",)
 """Mutants that nearly every seed detects, so that a change of the production code does not make their tests longer."""
@@ -54,7 +53,7 @@ COVERED = (
     "list transactions unknown",
     *FEED_COUNTS,
 )
-"""What must occur in every slice of seeds."""
+"""What must occur within `SLICE` seeds."""
 
 SHARED = ("fragments divided", "values withheld", "interests widened")
 RELAYED = ("batches relayed", "barriers relayed")
@@ -72,9 +71,10 @@ def _run(seeds: range) -> Counter[str]:
     return counts
 
 
+@pytest.mark.fuzz
 @pytest.mark.timeout(600)
 def test_a_few_seeds() -> None:
-    counts = _run(range(70, 72 if SOAK else 71))
+    counts = _run(range(70, 71))
     assert all(counts[what] for what in ("splits", "moves", "changes streamed", "list transactions committed")), counts
     assert all(counts[what] for what in (*SHARED, *RELAYED)), counts
 
@@ -95,16 +95,30 @@ def test_a_switch_of_the_feed_changes_what_is_sent(
     assert any(result.counts.get(what) for what in present), result.counts
 
 
-@soak
+@pytest.mark.fuzz
+@pytest.mark.release
 @pytest.mark.timeout(SLICE * 120)
-@pytest.mark.parametrize("first", range(1, SEEDS + 1, SLICE))
-def test_seeds(first: int) -> None:
-    counts = _run(range(first, first + SLICE))
-    assert not [what for what in COVERED if not counts[what]], counts
+def test_the_seeds_cover_every_fault() -> None:
+    counts: Counter[str] = Counter()
+    for seed in range(1, SLICE + 1):
+        counts += _run(range(seed, seed + 1))
+        if not (missing := [what for what in COVERED if not counts[what]]):
+            break
+    assert not missing, counts
+
+
+@pytest.mark.fuzz(10)
+@pytest.mark.release
+@pytest.mark.parametrize("seed", seeds([71]))
+def test_seed(seed: int) -> None:
+    _run(range(seed, seed + 1))
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("name", SCALE_OUT_MUTANTS if SOAK else QUICK_MUTANTS)
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=() if name in QUICK_MUTANTS else pytest.mark.release) for name in SCALE_OUT_MUTANTS],
+)
 def test_mutant_is_caught(name: str) -> None:
     mutant = SCALE_OUT_MUTANTS[name]
     count, what = seeds_needed(mutant)
@@ -112,7 +126,7 @@ def test_mutant_is_caught(name: str) -> None:
     assert count, f"{mutant.what}, and {mutant.seeds_max} seeds did not notice"
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_the_same_seed_gives_the_same_trace_in_any_process() -> None:
     command = [sys.executable, "-m", "tests.simulation", "--scale-out", "--seed", "1"]

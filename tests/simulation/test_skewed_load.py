@@ -24,7 +24,6 @@ from storage.ranges.storage_node import StorageNode
 from tests.simulation import run, scale_out
 from tests.simulation.scale_out import ScaleOut
 from tests.simulation.sql import SqlClient
-from tests.soak import soak
 
 ROWS = 5000
 PERIOD_SECONDS = 15
@@ -75,7 +74,7 @@ async def _scenario(nodes: ScaleOut, client: SqlClient) -> None:
     assert cluster.counts["splits"] == splits  # no merged range is split again
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("seed", [1])
 def test_a_skewed_load_is_spread_within_two_minutes(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:

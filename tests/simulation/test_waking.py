@@ -15,7 +15,6 @@ from tests.simulation.loop import SimulatedLoop
 from tests.simulation.mutants import SLEEPS
 from tests.simulation.run import Plan, deterministic_world, run_seed
 from tests.simulation.stage import Stage
-from tests.soak import soak
 
 
 @pytest.mark.parametrize("case", ["all", "one down", "stale"])
@@ -42,7 +41,7 @@ def test_waking_members_do_not_wait_for_an_election_timeout(seed: int, case: str
         loop.run_until_complete(main(), seconds_max=60)
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(1, 17))
 def test_sleep_among_other_faults(seed: int) -> None:
     mixed = Plan(faults=("sleep", "crash", "pause", "isolate", "transfer"))

@@ -27,8 +27,8 @@ from storage.mvcc import logical_sizes, scans, sorted_loads, staged_writes
 from storage.mvcc import store as mvcc
 from storage.store import Scan
 from storage.view import StorageView
-from tests.soak import SOAK
 from tests.storage.cache.test_read_cache import Versions, seen
+from tests.tiers import seeds
 
 TABLES = [keys.prefix(1000, 0), keys.prefix(1001, 0)]
 PLACES = [*TABLES, keys.prefix(1001, 1)]
@@ -165,7 +165,8 @@ class History:
             assert found == sorted([pair for pair in rows.items() if low <= pair[0] < high], reverse=reverse)
 
 
-@pytest.mark.parametrize("seed", range(400 if SOAK else 4))
+@pytest.mark.fuzz
+@pytest.mark.parametrize("seed", seeds(range(4)))
 def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name, value in TINY:
         monkeypatch.setattr(module, name, value)

@@ -13,7 +13,7 @@ from psycopg import errors
 
 from tests.frontend.offload.test_background_binding import longest_slice_seconds
 from tests.server import Server
-from tests.soak import needs_full_node
+from tests.tiers import needs_full_node
 from tests.vectors.test_searches import Database, Q, metric
 
 pytestmark = [pytest.mark.long, needs_full_node("it reads current metrics and the CPU time of one process")]

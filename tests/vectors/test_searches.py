@@ -26,14 +26,12 @@ import pytest
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 from loadtest.cpu_time import process_tree
 from tests.server import Server
-from tests.soak import SOAK, WORKERS, needs_full_node, soak
+from tests.tiers import FUZZ, WORKERS, needs_full_node
 
 pytestmark = pytest.mark.long
 
 Connection = psycopg.Connection[Any]
 ROWS = 1200
-ON_GATEWAY = ("query_shapes", "snapshots", "hidden_rows", "large_transactions", "another_node")
-"""Parts of the names of the tests that `make test` repeats through a gateway. The soak repeats all."""
 needs_metrics = needs_full_node("it reads current metrics")
 Q = "'[0.3,-0.2,0.5,0.1]'"
 BITS = "B'" + "0110" * 10 + "'"
@@ -109,9 +107,7 @@ def server(request: pytest.FixtureRequest) -> Iterator[Server]:
 
 
 @pytest.fixture
-def plain(server: Server, request: pytest.FixtureRequest) -> Iterator[Database]:
-    if server.behind is not None and not SOAK and not any(part in request.node.name for part in ON_GATEWAY):
-        pytest.skip("TEST_SOAK=1 runs it")
+def plain(server: Server) -> Iterator[Database]:
     database = Database(server)
     with database.session:
         yield database
@@ -356,6 +352,7 @@ def test_the_memory_limit_and_a_crash_of_either_process() -> None:
         assert db.nearest() == first
 
 
+@pytest.mark.fuzz
 def test_searches_during_the_writes_of_another_node(db: Database) -> None:
     """A gateway is not sent the long rows that another gateway writes. Every fifth write is a large transaction."""
     behind = db.server.behind
@@ -363,7 +360,7 @@ def test_searches_during_the_writes_of_another_node(db: Database) -> None:
 
     def write(session: Connection) -> None:
         generator = random.Random(2)
-        for number in range(300 if SOAK else 30):
+        for number in range(300 if FUZZ else 30):
             vector = [generator.gauss(0, 1) for _ in range(4)]
             db.run(
                 f"UPDATE s.item SET v = '{vector}'::vector * '[0.1,0.1,0.1,0.1]' + {Q} WHERE id = {number % 7}; "
@@ -383,7 +380,7 @@ def test_searches_during_the_writes_of_another_node(db: Database) -> None:
         writing.result()
 
 
-@soak
+@pytest.mark.release
 def test_a_gateway_scans_the_table_after_an_event_without_keys() -> None:
     server = Server(range_bytes_max="100000000")
     server.become_gateway()
@@ -415,7 +412,7 @@ def test_a_search_can_be_canceled_while_the_process_is_stuck(db: Database) -> No
     db.nearest()
 
 
-@soak
+@pytest.mark.release
 def test_erasure_ends_the_process(db: Database) -> None:
     (process,), behind = faiss_processes(db.server), db.server.behind
     data = db.server.data if behind is None else behind.members[0].data

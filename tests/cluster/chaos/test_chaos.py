@@ -1,18 +1,17 @@
 """Under injected faults, no acknowledged transaction is lost, no anomaly occurs, and all event logs are equal.
 
-The default run takes seconds; with TEST_SOAK=1 the longest takes thirty minutes. Time limits are generous because the
-machine may be busy. Targets and measurements are in docs/internals/experiments.md.
+Time limits are generous because the machine may be busy. Targets and measurements are in docs/internals/experiments.md.
 """
 
 from __future__ import annotations
 
-import os
+from dataclasses import replace
 
 import pytest
 
 from tests.cluster.chaos.run import Plan, Result, run
+from tests.tiers import SEED, seeds
 
-SOAK_MINUTES = 30
 WITHOUT_LEADER_MS_MAX = 5000
 
 
@@ -35,13 +34,15 @@ def test_a_few_faults() -> None:
             assert gap.during_ms < WITHOUT_LEADER_MS_MAX
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="thirty minutes")
-@pytest.mark.timeout(SOAK_MINUTES * 60 + 600)
-def test_thirty_minutes() -> None:
-    passes(Plan(seed=1, seconds=60 * SOAK_MINUTES))
+@pytest.mark.release
+@pytest.mark.fuzz(5)
+@pytest.mark.timeout(660)
+@pytest.mark.parametrize("seed", seeds([1]))
+def test_random_faults(seed: int) -> None:
+    passes(Plan(seed=seed, seconds=60))
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="five minutes")
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_a_hundred_thousand_values_from_three_nodes() -> None:
     """No sequence value is returned twice, and allocating a value never conflicts with another transaction."""
@@ -49,7 +50,7 @@ def test_a_hundred_thousand_values_from_three_nodes() -> None:
     assert result.drawn_count >= 100_000
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="five minutes")
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_separate_roles() -> None:
     """Faults hit members, gateways and storage nodes while ranges are split and moved."""
@@ -61,7 +62,8 @@ def test_separate_roles() -> None:
     assert any(gap.strike.is_during_build for gap in result.gaps)
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="two minutes each")
+@pytest.mark.fuzz
+@pytest.mark.release
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     "plan",
@@ -74,4 +76,4 @@ def test_separate_roles() -> None:
     ids=["wide area", "by the clock", "three full", "five"],
 )
 def test_other_clusters(plan: Plan) -> None:
-    passes(plan)
+    passes(replace(plan, seed=plan.seed + SEED))

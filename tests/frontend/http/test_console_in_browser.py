@@ -9,6 +9,7 @@ from __future__ import annotations
 import csv
 import json
 import re
+import shutil
 import subprocess
 import sys
 import threading
@@ -19,6 +20,7 @@ from contextlib import closing
 from datetime import datetime
 from decimal import Decimal
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -36,16 +38,18 @@ from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.sigv4 import create_token
 from tests.deploy.control.service.aws import Service
 from tests.server import Server
-from tests.soak import SOAK
 
-if not SOAK:
-    pytest.skip("TEST_SOAK=1 runs it", allow_module_level=True)
+if find_spec("playwright"):  # Only the extra `release` has it, but every tier collects this file.
+    from playwright.sync_api import Browser, expect
 
-from playwright.sync_api import Browser, expect
+    from tests.frontend.http.browser import SHOP_QUERY, Console, chromium, program
 
-from tests.frontend.http.browser import SHOP_QUERY, Console, chromium, program
-
-pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("console")]
+pytestmark = [
+    pytest.mark.release,
+    pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium"),
+    pytest.mark.timeout(600),
+    pytest.mark.xdist_group("console"),
+]
 
 MARKUP = "<img src=x onerror=alert(1)>"
 Open = Callable[..., Console]

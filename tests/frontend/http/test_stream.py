@@ -23,7 +23,6 @@ import pytest
 
 from tests.frontend.http.stream_client import TRANSPORTS, Line, changes_until, follow, run
 from tests.server import Server
-from tests.soak import soak
 
 
 @pytest.fixture(scope="module")
@@ -142,7 +141,7 @@ def test_a_consumer_resumes_from_any_cursor(server: Server, form: str) -> None:
     assert run(read(0.004 if form == "debezium" else 0.4, 1)) == [*range(1, 2501), 0]
 
 
-@soak
+@pytest.mark.release
 def test_node_and_consumer_are_killed(server: Server) -> None:
     """The consumer stores its cursor together with the applied changes, and is restarted repeatedly."""
     with server.connect() as connection:

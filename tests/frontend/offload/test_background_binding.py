@@ -13,7 +13,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.server import Server
-from tests.soak import needs_full_node
+from tests.tiers import needs_full_node
 
 pytestmark = [pytest.mark.long, needs_full_node("it reads current metrics and the CPU time of one process")]
 

@@ -6,7 +6,6 @@ samples of the ways in which a call can be expensive, and the others are generat
 
 from __future__ import annotations
 
-import time
 import unicodedata
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +17,7 @@ import psycopg
 import pytest
 
 from tests.hostile import PLACES, Generator, WatchedNode, rounds, signatures
-from tests.soak import soak
+from tests.tiers import FUZZ, seeds
 
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("hostile")]
 
@@ -99,7 +98,7 @@ def test_deferred_checks_time_out(node: WatchedNode) -> None:
     assert node.run(f"{insert}; SET CONSTRAINTS ALL IMMEDIATE", 150) == "57014"
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("start", "item", "end"),
     [
@@ -114,7 +113,7 @@ def test_long_utility_statements_do_not_stall(node: WatchedNode, start: str, ite
     node.session.execute("ROLLBACK")
 
 
-@soak
+@pytest.mark.release
 def test_automatic_analyze_does_not_stall(node: WatchedNode) -> None:
     node.session.execute("CREATE TABLE sampled AS SELECT a, array_fill(1.5, '{2000}') FROM generate_series(1, 1000) a")
     while not node.session.execute("SELECT 1 FROM pg_stats WHERE tablename = 'sampled'").fetchall():
@@ -179,7 +178,7 @@ def test_a_wide_result_row_is_measured(node: WatchedNode) -> None:
             list(copy)
 
 
-@soak
+@pytest.mark.release
 def test_the_search_for_an_escaped_quote_is_bounded(node: WatchedNode) -> None:
     with node.server.connect(client_encoding="SJIS") as session, ThreadPoolExecutor() as threads:
         node.watch(running := threads.submit(session.execute, b"a " * 20_000_000 + b"'\\'"), 600)
@@ -209,13 +208,13 @@ def test_collation_rules_are_compiled_in_a_worker(node: WatchedNode) -> None:
     assert node.run(create.format("&a<z"), 60_000) == ""
 
 
-@soak
+@pytest.mark.release
 def test_slow_collation_rules_are_refused(node: WatchedNode) -> None:
     rules = "".join([f"&a<{letter}ÅÅÅÅÅÅ" for letter in "bcdefghi"])
     assert node.run(f"CREATE COLLATION slow (provider = icu, locale = 'und', rules = '{rules}')", 600_000) == "54000"
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("start", ["snapshot=true", "from=now"])
 def test_a_stream_of_large_rows_is_preempted(node: WatchedNode, start: str) -> None:
     node.session.execute(
@@ -236,7 +235,7 @@ def test_a_stream_of_large_rows_is_preempted(node: WatchedNode, start: str) -> N
     reading.result()
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.parametrize("reader", ["stream", "index job"])
 def test_a_row_that_grows_when_decoded_does_not_affect_other_sessions(reader: str) -> None:
     with closing(WatchedNode()) as node, ThreadPoolExecutor() as threads:
@@ -267,7 +266,7 @@ def test_a_long_password_is_not_normalized(node: WatchedNode) -> None:
     assert node.run(f"DO $$BEGIN EXECUTE format('ALTER ROLE mal PASSWORD %L', {MARKS}); END$$", 60_000) == ""
 
 
-@soak
+@pytest.mark.release
 def test_verifiers_are_cheap(node: WatchedNode) -> None:
     key = "A" * 43 + "="
     alter = f"ALTER ROLE mal PASSWORD 'SCRAM-SHA-256$100000:{{}}${key}:{key}';"
@@ -315,14 +314,13 @@ def test_some_generated_calls(node: WatchedNode) -> None:
     assert generator.outcomes["ok"]
 
 
-@soak
+@pytest.mark.fuzz(10)
+@pytest.mark.release
 @pytest.mark.timeout(2400)
-def test_generated_calls_for_half_an_hour() -> None:
-    chosen, end = signatures(), time.monotonic() + 30 * 60
+@pytest.mark.parametrize("seed", seeds([1]))
+def test_generated_calls(seed: int) -> None:
     with closing(WatchedNode()) as node:
-        generator = Generator(node, seed=1)
-        for signature in rounds(chosen, seed=1):
+        generator = Generator(node, seed=seed)
+        for signature in islice(rounds(signatures(), seed=seed), 60):
             generator.attack(signature)
-            if time.monotonic() > end:
-                break
-    assert sum(generator.accepted.values()) > len(generator.accepted) * 0.8
+    assert FUZZ or sum(generator.accepted.values()) > len(generator.accepted) * 0.8

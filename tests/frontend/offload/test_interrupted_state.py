@@ -16,7 +16,7 @@ import pytest
 from psycopg import errors
 
 from tests.server import Server
-from tests.soak import soak
+from tests.tiers import share
 
 SETUP = """
 CREATE ROLE mal LOGIN; CREATE ROLE other; GRANT other TO mal; GRANT CREATE ON DATABASE postgres TO mal;
@@ -53,9 +53,13 @@ SLOW = (
 )
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("statement", ["UPDATE parent SET k = 2", *[pytest.param(each, marks=soak) for each in SLOW]])
+@pytest.mark.parametrize(
+    "statement",
+    ["UPDATE parent SET k = 2", *[pytest.param(each, marks=pytest.mark.release) for each in share(SLOW, 3)]],
+)
 def test_cancel_at_every_place(statement: str) -> None:
     server = Server()
     server.module = "tests.frontend.faulty_node"
@@ -69,7 +73,8 @@ def test_cancel_at_every_place(statement: str) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    ("condition", "is_prepared"), [("id = 1", True), ("id = 1", False), pytest.param("id < 2", True, marks=soak)]
+    ("condition", "is_prepared"),
+    [("id = 1", True), ("id = 1", False), pytest.param("id < 2", True, marks=pytest.mark.release)],
 )
 def test_offload_at_every_place(condition: str, is_prepared: bool) -> None:
     server, update = Server(), f"UPDATE account SET balance = balance + 1 WHERE {condition}"
@@ -138,11 +143,17 @@ def faulty() -> Iterator[Server]:
         assert (report := server.verify())["ok"], report
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("in_block", [False, True])
 @pytest.mark.parametrize(
-    "statement", [pytest.param(each, marks=[] if "ON CONFLICT (k)" in each else soak) for each in STATEMENTS]
+    "statement",
+    [
+        pytest.param(each, marks=[] if "ON CONFLICT (k)" in each else pytest.mark.release)
+        for each in STATEMENTS
+        if "ON CONFLICT (k)" in each or each in share(STATEMENTS, 5)
+    ],
 )
 def test_failure_at_every_place(faulty: Server, statement: str, in_block: bool) -> None:
     with faulty.connect() as admin, faulty.connect(user="mal") as session:

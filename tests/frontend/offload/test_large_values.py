@@ -8,7 +8,6 @@ arguments that could make its result grow, to find new functions that lack a siz
 from __future__ import annotations
 
 import itertools
-import os
 from collections.abc import Iterator
 from typing import Any
 
@@ -176,7 +175,7 @@ _LARGE: dict[str, list[Argument]] = {
 _TRIES_MAX = 12
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="TEST_SOAK=1 runs it")
+@pytest.mark.release
 @pytest.mark.timeout(1200)
 @pytest.mark.usefixtures("serving_loop")
 def test_no_function_builds_a_large_value_without_a_size_check() -> None:

@@ -7,7 +7,6 @@ times as many rounds.
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,10 +15,11 @@ from threading import Event
 import pytest
 
 from tests.server import Server
+from tests.tiers import FUZZ
 
 pytestmark = pytest.mark.xdist_group("left_anywhere")
 
-SCALE = 20 if os.environ.get("TEST_SOAK") else 1
+SCALE = 20 if FUZZ else 1
 
 
 @pytest.fixture(scope="module")
@@ -28,6 +28,7 @@ def node() -> Iterator[Server]:
         yield server
 
 
+@pytest.mark.fuzz
 def test_own_rows_are_read_once_each(node: Server) -> None:
     """The first scan after many writes sorts their keys."""
     keys = random.Random(1).sample(range(1, 10**7), 8000)
@@ -43,6 +44,7 @@ def test_own_rows_are_read_once_each(node: Server) -> None:
             connection.execute("rollback")
 
 
+@pytest.mark.fuzz
 def test_rollback_to_savepoint_undoes_all_spilled_writes(node: Server) -> None:
     with node.connect() as connection:
         connection.execute("create table undone (id int primary key); create table filler (pad text)")
@@ -57,6 +59,7 @@ def test_rollback_to_savepoint_undoes_all_spilled_writes(node: Server) -> None:
         connection.execute("rollback")
 
 
+@pytest.mark.fuzz
 def test_scans_have_no_gaps_while_staged_writes_are_merged(node: Server) -> None:
     newest = "select max(id) - min(id) + 1, count(v) from (select id, v from moved order by id desc limit 4000) rows"
     is_loaded = Event()
@@ -81,6 +84,7 @@ def test_scans_have_no_gaps_while_staged_writes_are_merged(node: Server) -> None
             reader.result()
 
 
+@pytest.mark.fuzz
 def test_a_statement_is_not_offloaded_while_the_node_acts_on_its_behalf(node: Server) -> None:
     """A forked worker would wait forever for a verdict that is delivered to the node process."""
     with node.connect() as connection:

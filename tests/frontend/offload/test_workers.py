@@ -35,7 +35,7 @@ from frontend.offload.tasks import TICK
 from frontend.offload.worker_pool import WorkerPool
 from storage.fork_pin import ForkPin
 from tests.server import Server
-from tests.soak import soak
+from tests.tiers import FUZZ
 
 pytestmark = pytest.mark.xdist_group("offload")  # The tests share one node.
 
@@ -54,10 +54,9 @@ A statement that never yields makes it nearly 1.
 Connection = psycopg.Connection[tuple[object, ...]]
 
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
-
-
-@pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["when_heavy", "always"][: 1 + SOAK])
+@pytest.fixture(
+    scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["when_heavy", "always"]
+)
 def node(request: pytest.FixtureRequest) -> Iterator[Server]:
     with Server(slice_ms_max=request.param, copy_bytes_max=str(400 << 20)) as server:
         yield server
@@ -408,13 +407,14 @@ def test_large_texts(node: Server, connection: Connection) -> None:
     assert raised.value.diag.statement_position == str(len(f"select 1; {filler} select ") + 1)
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize(
     "text",
     [
         "select %s::int where 5 in (" + ", ".join(["12345"] * 40_000) + ")",
         "select %s::int from " + " natural join ".join(f"t t{number}" for number in range(30)),
         "select "
-        + ", ".join(f"coalesce(a, {each}) * {each} + length(b)" for each in range(1500 if SOAK else 400))
+        + ", ".join(f"coalesce(a, {each}) * {each} + length(b)" for each in range(1500 if FUZZ else 400))
         + " from t where a = %s",
     ],
     ids=["long text", "many joins", "many columns"],
@@ -458,7 +458,7 @@ def test_a_worker_cannot_use_a_sequence_that_it_does_not_know(node: Server, conn
         assert isinstance(running.exception(), errors.UndefinedTable)
 
 
-@soak
+@pytest.mark.release
 def test_texts_too_long_for_the_plan_cache(node: Server, connection: Connection) -> None:
     filler = "/* " + "x" * (1 << 20) + " */"
     made = metric(node, "boreal_copies_made_total")

@@ -11,7 +11,6 @@ Timestamps are read between two commits from this machine's clock, which the nod
 from __future__ import annotations
 
 import json
-import os
 import threading
 import time
 import urllib.request
@@ -38,7 +37,7 @@ from tests.frontend.fake_context import FakeContext
 from tests.frontend.session.test_protocol import SYNC, bind, describe, execute, parse
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
 from tests.server import Server
-from tests.soak import SCALE_OUT, soak
+from tests.tiers import FUZZ, SCALE_OUT
 
 pytestmark = pytest.mark.xdist_group("as_of")  # The tests share one node.
 
@@ -474,7 +473,7 @@ def test_invalid_as_of_statements_are_rejected(
 # ── Historical schemas and restarts ──────────────────────────────────────────────────────────────────────────────────
 
 
-@soak
+@pytest.mark.release
 def test_schema_changes_and_restart() -> None:
     with Server() as server:
         expected: dict[int, object] = {}
@@ -611,8 +610,9 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.fuzz
 @settings(
-    max_examples=25 if os.environ.get("TEST_SOAK") else 4,
+    max_examples=25 if FUZZ else 4,
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
@@ -787,7 +787,7 @@ def test_wait_for_a_timestamp_to_be_closed_is_bounded() -> None:
 # ── Garbage collection ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="waits for the collector; TEST_SOAK=1 runs it")
+@pytest.mark.release
 def test_snapshot_too_old_and_running_readers() -> None:
     """With a retention of 0.36 s, the next garbage collection removes the versions that no reader uses.
 

@@ -27,7 +27,6 @@ from frontend.wire.codec.messages import message
 from tests.frontend.session.test_protocol import COPY_DONE, SYNC, bind, copy_data, execute, parse, query, run
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
 from tests.server import Server
-from tests.soak import soak
 
 pytestmark = pytest.mark.xdist_group("session_behavior")  # The tests share one node.
 
@@ -256,7 +255,7 @@ def test_serializable_keeps_merged_reads(open_connection: Callable[..., Connecti
         one.execute("update t set b = 1 where a = 1; commit")
 
 
-@soak
+@pytest.mark.release
 def test_serializable_sees_write_skew_after_reading_very_many_rows(open_connection: Callable[..., Connection]) -> None:
     """The read set has too many keys to list them in a proposal. COMMIT must not hang."""
     one, two, three = open_connection(), open_connection(), open_connection()
@@ -710,7 +709,7 @@ def test_the_deepest_domain_check_has_stack_left(node: Server) -> None:
         assert not fails(deepest - 20, brackets=500)
 
 
-@soak
+@pytest.mark.release
 def test_the_objects_that_routines_roll_back_are_limited(node: Server) -> None:
     create = f"create type {SCHEMA}.undone as enum {tuple(map(str, range(1000)))}"
     attempt = f"begin {create}; raise 'undo'; exception when others then null; end"

@@ -16,7 +16,6 @@ import pytest
 from psycopg import errors
 
 from tests.server import ScaleOut, Server
-from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
 
@@ -91,7 +90,7 @@ def test_a_cursor_of_do_survives_a_later_savepoint(other: Connection) -> None:
     assert other.execute("FETCH c").fetchall() == [(1,)]
 
 
-@soak
+@pytest.mark.release
 def test_a_timeout_at_the_end_of_a_forked_worker_leaves_no_rows(other: Connection) -> None:
     other.execute("INSERT INTO t SELECT generate_series(3, 3000); CREATE TABLE u (k int PRIMARY KEY)")
     locked = "SELECT k FROM t WHERE (SELECT length(repeat(k::text, 3000000)) FROM t WHERE k = 1) > 0 FOR SHARE"
@@ -286,7 +285,7 @@ def test_the_reads_of_a_canceled_worker_count(db: Connection, other: Connection)
         other.execute("ROLLBACK TO a; UPDATE u SET a = 2; COMMIT")
 
 
-@soak
+@pytest.mark.release
 def test_a_copy_that_has_waited_notices_ddl_of_another_region() -> None:
     cluster = ScaleOut(storage_nodes=1)
     cluster.new_gateway(region="far")

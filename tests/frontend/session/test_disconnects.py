@@ -20,7 +20,6 @@ import pytest
 from frontend.wire.codec.messages import message
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields
 from tests.server import Server
-from tests.soak import SOAK
 
 ENDLESS = "select count(*) from generate_series(1, 2000000000)"
 GIGABYTES = "select repeat('x', 5000000) from generate_series(1, 1000)"
@@ -89,7 +88,7 @@ def test_statements_sent_before_disconnecting_are_executed(boreal: Server) -> No
         assert connection.execute("select count(*) from farewell").fetchone() == (5,)
 
 
-@pytest.mark.parametrize("speak", [extended, simple][: 1 + SOAK])
+@pytest.mark.parametrize("speak", [extended, pytest.param(simple, marks=pytest.mark.release)])
 def test_unread_results_use_little_memory(boreal: Server, speak: Callable[[str], bytes]) -> None:
     with boreal.connect() as connection:
         connection.execute("drop table if exists long_texts; create table long_texts (a int primary key, b text)")

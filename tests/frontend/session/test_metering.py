@@ -25,7 +25,7 @@ import pytest
 from psycopg import errors
 
 from tests.server import Server
-from tests.soak import needs_full_node
+from tests.tiers import needs_full_node
 
 Connection = psycopg.Connection[Any]
 

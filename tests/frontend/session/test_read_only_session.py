@@ -25,7 +25,6 @@ from frontend.builtin.registry import SCALARS, SET_RETURNING
 from frontend.sql import functions
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import SOAK
 
 Connection = psycopg.Connection[Any]
 OPTION = "-c boreal.read_only_session=on"
@@ -190,7 +189,9 @@ select pg_current_wal_lsn(), (select last_value from s), (select count(*) from p
 """
 
 
-@pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["in_the_node", "in_workers"][: 1 + SOAK])
+@pytest.fixture(
+    scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["in_the_node", "in_workers"]
+)
 def node(request: pytest.FixtureRequest) -> Iterator[Server]:
     with Server(slice_ms_max=request.param) as server:
         with server.connect() as connection:

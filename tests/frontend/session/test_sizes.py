@@ -20,7 +20,7 @@ from journal.log.event_log import EventLog
 from journal.runtime.host import real_environment
 from storage.encoding import keys
 from tests.server import Server
-from tests.soak import SOAK, needs_full_node
+from tests.tiers import needs_full_node, seeds
 
 Connection = psycopg.Connection[Any]
 
@@ -65,8 +65,9 @@ def observe(connection: Connection) -> tuple[int, dict[bytes, int]]:
     return position, {keys.prefix(row[0], row[1]): row[2] for row in rows}
 
 
+@pytest.mark.fuzz
 @needs_full_node("it deletes the view and reads the event log in the node's directory")
-@pytest.mark.parametrize("seed", range(20 if SOAK else 1))
+@pytest.mark.parametrize("seed", seeds(range(1)))
 def test_sizes_equal_those_of_a_replay_into_a_dict(seed: int) -> None:
     chance = random.Random(seed)
     observed = []

@@ -11,7 +11,6 @@ sessions that never retry. Afterward no lock may remain, and the committed data 
 from __future__ import annotations
 
 import itertools
-import os
 import random
 import threading
 import time
@@ -41,8 +40,8 @@ from tests.frontend.session.test_protocol import (
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.tiers import FUZZ, seeds
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
 Connection = psycopg.Connection[tuple[object, ...]]
 
 _BEGIN = query("begin")
@@ -385,7 +384,8 @@ _RANDOM_AFTER = query(
 )
 
 
-@pytest.mark.parametrize("seed", range(1000 if SOAK else 15))
+@pytest.mark.fuzz
+@pytest.mark.parametrize("seed", seeds(range(15)))
 def test_random_blocks_that_wait(boreal: Server, oracle: Oracle, seed: int) -> None:
     """Each statement of a DO block sees the session state and the tables as the preceding statements left them."""
     choose = random.Random(seed)
@@ -470,7 +470,7 @@ def test_a_canceled_wait_leaves_no_table_lock(boreal: Server) -> None:
 # ── Sessions that end at arbitrary times ─────────────────────────────────────────────────────────────────────────────
 
 SESSIONS = 6
-STRESS_SECONDS = 120.0 if SOAK else 2.0
+STRESS_SECONDS = 120.0 if FUZZ else 2.0
 ACCOUNTS = 4
 EXPECTED = {"40P01", "55P03", "57014", "57P01", "23503", "23505", "25P02"}
 """The SQLSTATEs that PostgreSQL may return to such sessions."""
@@ -522,7 +522,8 @@ class _Worker:
             connection.execute("update account set v = v + 1 where id = %s", (target,))
 
 
-@pytest.mark.parametrize("slice_ms", ["12", "0"] if SOAK else ["12"])
+@pytest.mark.fuzz
+@pytest.mark.parametrize("slice_ms", ["12", pytest.param("0", marks=pytest.mark.release)])
 def test_no_session_waits_for_a_session_that_has_ended(slice_ms: str) -> None:
     with Server(slice_ms_max=slice_ms) as server, server.connect() as observer:
         observer.execute("create table account (id int primary key, v int)")

@@ -24,7 +24,7 @@ from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.types.numeric import parse_numeric
 from tests.frontend.sql.corpus import mutated, statements
-from tests.soak import examples
+from tests.tiers import examples
 
 MARKS = {"\0i": "INTEGER", "\0l": "INTEGER", "\0n": "number", "\0s": "STRING"}
 

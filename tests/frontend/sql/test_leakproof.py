@@ -15,11 +15,12 @@ from frontend.sql.planner.leakproof import COMPARISONS, _always_compares, _leakp
 from frontend.types.registry import is_supported
 from tests.frontend.sql.functions.test_hostile_arguments import TEXTS
 from tests.server import Server
-from tests.soak import SOAK
+from tests.tiers import FUZZ
 
 NESTED = ["[" * 9000 + "]" * 9000, "a&" * 9000 + "a"]
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 def test_leakproof_comparisons_never_fail() -> None:
     @cache
@@ -33,7 +34,7 @@ def test_leakproof_comparisons_never_fail() -> None:
         operators = connection.execute(
             "select oprname, oprleft, oprright, format_type(oprleft, -1), format_type(oprright, -1), p.oid "
             "from pg_operator join pg_proc p on p.oid = oprcode where oprname = any(%s)",
-            [list(COMPARISONS) if SOAK else ["<"]],
+            [list(COMPARISONS) if FUZZ else ["<"]],
         ).fetchall()
         for operator, *types, left, right, function in operators:
             is_declared = function in _leakproof_functions()

@@ -22,7 +22,7 @@ from frontend.errors import SqlError
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle
-from tests.soak import soak
+from tests.tiers import FUZZ, seeds
 
 SCHEMA = """
 create table k (id int primary key, a int unique, b int, c text);
@@ -95,8 +95,9 @@ def outcome(run: Callable[[], list[Any]]) -> Counter[Any] | str | None:
         return error.sqlstate
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=soak)])
+@pytest.mark.parametrize("seed", seeds([1]) if FUZZ else [1, pytest.param(2, marks=pytest.mark.release)])
 def test_random_dml_matches_postgresql(oracle: Oracle, tmp_path: Path, seed: int) -> None:
     with psycopg.connect(oracle.dsn, autocommit=True) as setup:
         setup.execute("drop database if exists random_changes")

@@ -8,7 +8,6 @@ multisets.
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -23,6 +22,7 @@ from frontend.errors import SqlError
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
 from tests.oracle import Oracle
+from tests.tiers import FUZZ
 
 SCHEMA = """
 create table r (id int primary key, a int, b int, s text);
@@ -179,11 +179,12 @@ query = st.one_of(
 )
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @settings(
-    max_examples=2000 if os.environ.get("TEST_SOAK") else 150,
+    max_examples=2000 if FUZZ else 150,
     deadline=None,
-    derandomize=True,
+    derandomize=not FUZZ,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(sql=query)

@@ -22,7 +22,6 @@ from tests.frontend.sql.counting_node import counter
 from tests.frontend.sql.read_shapes import SCHEMA, shapes
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import soak
 
 pytestmark = pytest.mark.xdist_group("rows_read")  # create the tables only once
 
@@ -39,7 +38,7 @@ class Sides(NamedTuple):
     size: int
 
 
-@pytest.fixture(scope="module", params=[5000, pytest.param(50_000, marks=[pytest.mark.long, soak])])
+@pytest.fixture(scope="module", params=[5000, pytest.param(50_000, marks=[pytest.mark.long, pytest.mark.release])])
 def sides(request: pytest.FixtureRequest, oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sides]:
     count = tmp_path_factory.mktemp("rows_read") / "count"
     count.write_bytes(bytes(8))

@@ -27,7 +27,7 @@ from storage.encoding.rows import encode_row
 from storage.mvcc.catalog_history import CatalogHistory
 from storage.view import StorageView
 from tests.server import Server
-from tests.soak import needs_full_node
+from tests.tiers import needs_full_node
 
 pytestmark = [
     pytest.mark.xdist_group("decoder"),  # create the tables only once

@@ -10,7 +10,6 @@ compared with the same conditions applied to a copy of all rows.
 from __future__ import annotations
 
 import json
-import os
 import random
 from collections.abc import Iterator
 from pathlib import Path
@@ -30,10 +29,8 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID
 from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
-from tests.soak import SCALE_OUT, needs_full_node
+from tests.tiers import SCALE_OUT, needs_full_node
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
-"""In soak runs, the tests are repeated with every eligible statement offloaded to a forked worker."""
 Connection = psycopg.Connection[Any]
 
 CHANGES = """
@@ -66,7 +63,7 @@ def rows(connection: Connection, sql: str, *parameters: object) -> list[tuple[An
     return connection.execute(sql.encode(), parameters or None).fetchall()
 
 
-@pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["here", "in_copies"][: 1 + SOAK])
+@pytest.fixture(scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["here", "in_copies"])
 def node(request: pytest.FixtureRequest) -> Iterator[Server]:
     with Server(slice_ms_max=request.param) as server:
         with server.connect() as connection:

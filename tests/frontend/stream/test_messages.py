@@ -9,7 +9,6 @@ Method: a node runs SQL, partly in forked workers. Its journal is decoded after 
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterator
 from typing import Any
 
@@ -19,16 +18,14 @@ import pytest
 from frontend.stream.changes import Message, Part
 from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
-from tests.soak import needs_full_node
+from tests.tiers import needs_full_node
 
 pytestmark = needs_full_node("it decodes the data directory of a full node")
 
-SOAK = bool(os.environ.get("TEST_SOAK"))
-"""In soak runs, the tests are repeated with every eligible statement offloaded to a forked worker."""
 ORDER = '{"why": "order 17", "retries": 2}'
 
 
-@pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["here", "in_copies"][: 1 + SOAK])
+@pytest.fixture(scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["here", "in_copies"])
 def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Part]]:
     """Yield the decoded journal of the statements in `_run`. One fixture parameter forces forked workers."""
     server = Server(tmp_path_factory.mktemp("messages"), slice_ms_max=request.param)

@@ -9,7 +9,6 @@ test uses a node that collects garbage every few seconds and has a small size li
 
 from __future__ import annotations
 
-import os
 import time
 from typing import cast
 
@@ -94,7 +93,7 @@ def test_no_slot_is_invalidated_with_unlimited_retention() -> None:
 START = b"START_REPLICATION SLOT %s LOGICAL 0/0 (proto_version '1', publication_names 'p')"
 
 
-@pytest.mark.skipif(not os.environ.get("TEST_SOAK"), reason="waits for the collector; TEST_SOAK=1 runs it")
+@pytest.mark.release
 def test_a_node_keeps_old_rows_for_a_slot_up_to_the_limit() -> None:
     with Server(retention_hours="0.0002", slot_bytes_max="100000") as node, node.connect() as connection:
         connection.execute("CREATE TABLE t (id int PRIMARY KEY, v text)")

@@ -20,7 +20,7 @@ from psycopg import errors
 from tests.frontend.http.stream_client import follow, run
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.soak import SOAK
+from tests.tiers import SEED
 
 Connection = psycopg.Connection[Any]
 SLOT = "SELECT pg_create_logical_replication_slot(current_database(), 'pgoutput')"
@@ -124,6 +124,7 @@ TABLES = {
 }
 
 
+@pytest.mark.fuzz
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("kind", TABLES)
 def test_all_short_sequences_of_writes(ours: Connection, theirs: Connection, kind: str) -> None:
@@ -137,7 +138,7 @@ def test_all_short_sequences_of_writes(ours: Connection, theirs: Connection, kin
     bodies = ["; ".join(writes) for length in (1, 2) for writes in product(WRITES, repeat=length)]
     bodies += [shape.format(*writes) for shape in SHAPES for writes in product(WRITES, repeat=3)]
     cases = [*product(("", WRITES[0]), bodies)]
-    cases = cases if SOAK else cases[[*TABLES].index(kind) :: 41]
+    cases = cases[([*TABLES].index(kind) + SEED) % 41 :: 41]
     for connection in ours, theirs:
         connection.execute(f"{definition}; CREATE TABLE other (n int)")
         for name, tables in publications.items():

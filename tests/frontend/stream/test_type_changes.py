@@ -9,7 +9,6 @@ change log, it reads them after each statement.
 
 from __future__ import annotations
 
-import os
 import random
 import struct
 from collections import defaultdict
@@ -25,9 +24,10 @@ from psycopg import errors
 
 from tests.frontend.http.stream_client import follow, run
 from tests.server import Server
+from tests.tiers import seeds
 
 Connection = psycopg.Connection[Any]
-SEEDS = range(40 if os.environ.get("TEST_SOAK") else 1)
+SEEDS = seeds([0])
 _numbers = count(1)
 
 TYPES = """CREATE TYPE public.e AS ENUM ('a'); CREATE DOMAIN public.d AS public.e;
@@ -219,6 +219,7 @@ def random_transaction(writer: Connection, generator: random.Random) -> Iterator
         yield create(*generator.sample([*VALUES], 4))
 
 
+@pytest.mark.fuzz
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("is_logged", [False, True])
 def test_random_histories(server: Server, writer: Connection, seed: int, is_logged: bool) -> None:

@@ -21,12 +21,14 @@ from psycopg import errors
 
 from deploy.tools.cli.undo import undo as undo_command
 from tests.server import Server
-from tests.soak import SOAK, soak
+from tests.tiers import seeds
 
 Connection = psycopg.Connection[Any]
 
 
-@pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["in_the_node", "in_workers"][: 1 + SOAK])
+@pytest.fixture(
+    scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["in_the_node", "in_workers"]
+)
 def node(request: pytest.FixtureRequest) -> Iterator[Server]:
     with Server(slice_ms_max=request.param) as server:
         yield server
@@ -105,7 +107,8 @@ delete from late where id = {a}
 """  # noqa: E501 (one change per line)
 
 
-@pytest.mark.parametrize("seed", range(40 if SOAK else 2))
+@pytest.mark.fuzz
+@pytest.mark.parametrize("seed", seeds(range(2)))
 def test_random_transactions_are_undone_in_reverse_order(db: Connection, seed: int) -> None:
     chance = random.Random(seed)
     db.execute(TANGLED)
@@ -338,7 +341,7 @@ def test_what_cannot_be_undone_is_refused(node: Server, db: Connection) -> None:
         undo_sql(other, txid)
 
 
-@pytest.mark.parametrize("rows", [300, pytest.param(12_000, marks=soak)])
+@pytest.mark.parametrize("rows", [300, pytest.param(12_000, marks=pytest.mark.release)])
 def test_a_transaction_of_several_parts(db: Connection, rows: int) -> None:
     commit(db, "create table t (id int primary key, v text); create table bag (a int)")
     commit(db, f"insert into t select g, repeat(md5(g::text), 60) from generate_series(1, {rows}) g")

@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 from tests.server import Server
-from tests.soak import SOAK
+from tests.tiers import FUZZ
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
@@ -124,16 +124,17 @@ def _both_commit(sessions: tuple[Connection, Connection], pair: tuple[str, ...])
     return all(committed)
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 def test_statements_that_exclude_each_other_conflict(sessions: tuple[Connection, Connection]) -> None:
     sessions[0].execute(SETUP, prepare=False)
     exclusive = [
         pair
-        for pair in combinations_with_replacement(STATEMENTS if SOAK else STATEMENTS[:10], 2)
+        for pair in combinations_with_replacement(STATEMENTS if FUZZ else STATEMENTS[:10], 2)
         if not any(_succeeds(sessions[0], f"begin; {'; '.join(order)}; rollback") for order in (pair, pair[::-1]))
     ]
     assert len(exclusive) > 15
-    orders = exclusive + [pair[::-1] for pair in exclusive if SOAK and pair[0] != pair[1]]
+    orders = exclusive + [pair[::-1] for pair in exclusive if FUZZ and pair[0] != pair[1]]
     found = ["  |  ".join(pair) for pair in orders if _both_commit(sessions, pair)]
     assert not found, "\n".join(found)
 

@@ -34,12 +34,12 @@ from tests.frontend.transaction.one_key import (
 )
 from tests.region import region
 from tests.server import Server
-from tests.soak import SOAK
+from tests.tiers import share
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 Connection = psycopg.Connection[Any]
-ONE_IN = 1 if SOAK else 50
+PARTS = 50
 SPACING = 4
 """The distance between the IDs of successive cases."""
 
@@ -161,17 +161,21 @@ def create(connection: Connection, schema: Schema, existing: list[int]) -> None:
     assert "Index" in str(plan), plan
 
 
+@pytest.mark.fuzz(10)
 @pytest.mark.parametrize("name", SCHEMAS)
-def test_outcomes_are_those_that_the_level_allows(nodes: list[Server], name: str) -> None:
+@pytest.mark.parametrize("part", share(range(PARTS), PARTS))
+def test_outcomes_are_those_that_the_level_allows(nodes: list[Server], name: str, part: int) -> None:
     schema, has_locks = SCHEMAS[name], len(nodes) == 1
-    sliced = [case for case in cases(schema) if not zlib.crc32(f"{case}{name}{has_locks}".encode()) % ONE_IN]
+    sliced = [case for case in cases(schema) if zlib.crc32(f"{case}{name}{has_locks}".encode()) % PARTS == part]
     chosen = {SPACING * number: case for number, case in enumerate(sliced, 1)}
     failures: dict[str, list[object]] = defaultdict(list)
     expected: dict[int, State] = {}
     with nodes[0].connect() as connection:
-        connection.execute(f'CREATE DATABASE "{name}"')
+        connection.execute(f'CREATE DATABASE "{name}{part}"')
     with ExitStack() as stack:
-        monitor, here, there = [stack.enter_context(nodes[place].connect(dbname=name)) for place in (0, 0, -1)]
+        monitor, here, there = [
+            stack.enter_context(nodes[place].connect(dbname=f"{name}{part}")) for place in (0, 0, -1)
+        ]
         create(monitor, schema, [zero + 1 for zero, case in chosen.items() if case.exists])
         for zero, case in chosen.items():
             a, b = Session(here, schema, zero, case.a), Session(there, schema, zero, case.b)

@@ -48,7 +48,7 @@ from storage.fork_pin import ForkPin
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.mvcc.store import VersionedStore
 from storage.store import Scan
-from tests.soak import examples
+from tests.tiers import examples
 
 SNAPSHOT = 1000
 STORED = {b"k%02d" % number: b"old%d" % number for number in range(0, 40, 2)}

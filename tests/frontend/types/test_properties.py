@@ -47,7 +47,7 @@ from storage.encoding.keys import value_encoder
 from storage.encoding.records import record_class
 from tests.frontend.fake_context import FakeContext
 from tests.oracle import Oracle
-from tests.soak import examples
+from tests.tiers import examples
 
 CONTEXT = FakeContext()
 TEXT = st.text(st.characters(exclude_categories=("Cs",), exclude_characters="\0"))

@@ -8,7 +8,6 @@ makes runs repeatable; TEST_SOAK=1 runs many more rounds.
 
 from __future__ import annotations
 
-import os
 import random
 import struct
 import time
@@ -19,8 +18,9 @@ from frontend.wire.auth.scram import make_verifier
 from frontend.wire.codec.messages import message
 from tests.frontend.wire.serving import RawClient, Served, admission, kinds, startup_packet
 from tests.frontend.wire.trivial_session import live_sessions
+from tests.tiers import FUZZ, salted
 
-ROUNDS = 20_000 if os.environ.get("TEST_SOAK") else 1500
+ROUNDS = 20_000 if FUZZ else 1500
 TEXTS = [b"select 1", b"begin", b"later 1", b"copy in", b"fail", b"now", b"rollback", b"", b"later fail", b"big 20"]
 
 
@@ -41,10 +41,11 @@ def random_message(rng: random.Random) -> bytes:
     return data
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["trust", "scram-sha-256"])
 def test_random_bytes(method: str) -> None:
-    rng = random.Random(f"wire {method}")
+    rng = random.Random(salted(f"wire {method}"))
     rules = f"host all neighbor all trust\nhost all all all {method}"
     verifier = str(make_verifier("x"))
     before = len(live_sessions)

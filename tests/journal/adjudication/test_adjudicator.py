@@ -38,7 +38,7 @@ from journal.event import (
     encode_writes,
 )
 from journal.proposals.large_transaction import renew
-from tests.soak import examples
+from tests.tiers import examples
 
 REL = b"\x00\x00\x00\x07"
 OTHER = b"\x00\x00\x00\x08"

@@ -39,7 +39,6 @@ from tests.journal.cluster import Cluster, put, reached, run
 from tests.journal.feeds.test_catch_up import BIG, Change, change, compact, member_of, promote
 from tests.journal.log.test_event_log import DIRECTORY, append, filled
 from tests.journal.simulated import Loss, SimulatedDisk
-from tests.soak import soak
 
 FILES = {"000001.sst": Random(1).randbytes(900_000), "CURRENT": b"MANIFEST", "LOCK": b""}
 OPTIONS: dict[str, Any] = {"window_us": 1000, "event_segment_bytes": 256 << 10, "base_directory": "/d"}
@@ -150,7 +149,7 @@ def test_only_a_member_without_tables_gets_a_base_snapshot_without_tables() -> N
     run(work())
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.long
 def test_base_transfer_survives_disk_failures_and_crashes() -> None:
     async def work() -> None:

@@ -21,7 +21,7 @@ from journal.event import Event, encode_writes
 from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from tests.journal.simulated import Loss, SimulatedDisk
-from tests.soak import examples
+from tests.tiers import examples
 
 DIRECTORY = "/data/events"
 SEGMENT = f"{DIRECTORY}/events-0000000001.log"

@@ -22,7 +22,7 @@ from journal.event import EntryKind, UnknownFormat
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import SystemDisk
 from tests.journal.simulated import Loss, SimulatedDisk, SimulatedFile
-from tests.soak import examples
+from tests.tiers import examples
 
 DIRECTORY = "/data/raft"
 SEGMENT = f"{DIRECTORY}/raft-0000000001.log"

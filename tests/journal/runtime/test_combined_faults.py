@@ -9,7 +9,6 @@ Method: loopback replicas with simulated disks under a seeded sequence of faults
 from __future__ import annotations
 
 import asyncio
-import os
 from random import Random
 
 import pytest
@@ -22,8 +21,9 @@ from tests.journal.cluster import PREFIX, Cluster, put, run
 from tests.journal.feeds.test_catch_up import member_of
 from tests.journal.reads.test_strong_reads import barrier
 from tests.journal.simulated import Loss
+from tests.tiers import seeds
 
-SEEDS = range(40) if os.environ.get("TEST_SOAK") else range(1)
+SEEDS = seeds([0])
 
 
 class Storm:
@@ -127,6 +127,7 @@ class Storm:
                 assert txid not in found, verdict
 
 
+@pytest.mark.fuzz
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("fast_commit", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)

@@ -32,6 +32,7 @@ from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from tests.journal.cluster import PREFIX, SMALL, Cluster, View, put, reached, run, simulated, three
 from tests.journal.simulated import Loss, SimulatedDisk
+from tests.tiers import FUZZ
 
 
 async def started(environment: Environment, settings: ReplicaSettings = SMALL) -> tuple[Replica, View]:
@@ -620,9 +621,10 @@ def test_a_minority_does_not_commit() -> None:
     three(work)
 
 
+@pytest.mark.fuzz
 def test_chaos_among_three_voters_loses_nothing() -> None:
     """Commit while replicas lose power and restart, one at a time. `TEST_SOAK` runs more rounds."""
-    rounds = 60 if os.environ.get("TEST_SOAK") else 5
+    rounds = 60 if FUZZ else 5
 
     async def work(cluster: Cluster) -> None:
         chance = Random(11)

@@ -30,7 +30,6 @@ from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.view import StorageView
 from tests.journal.remote.test_client import until
-from tests.soak import SOAK
 from tests.storage.ranges.workload import (
     SEQUENCE,
     Workload,
@@ -41,6 +40,7 @@ from tests.storage.ranges.workload import (
     table_write,
 )
 from tests.storage.test_view import event
+from tests.tiers import seeds
 
 TABLES = Bounds(FIRST_KEY, END_KEY)
 INSERT, UPDATE = int(WriteKind.INSERT), int(WriteKind.UPDATE)
@@ -188,8 +188,9 @@ class Ranges:
                 view.flush()
 
 
+@pytest.mark.fuzz
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first_seed", range(0, 60 if SOAK else 3, 3))
+@pytest.mark.parametrize("first_seed", seeds([0], 3))
 def test_ranges_equal_the_model_through_splits_joins_and_crashes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_seed: int
 ) -> None:

@@ -24,9 +24,9 @@ from storage.optimizations import ENABLED
 from storage.pushdown import Condition, Cut, Pushdown
 from storage.ranges import read_server, remote_scans, remote_store, router
 from storage.store import NEWEST
-from tests.soak import SOAK
 from tests.storage.cache.test_read_cache import Versions, seen
 from tests.storage.ranges.reading import Cluster, with_cluster
+from tests.tiers import seeds
 
 STORAGES = [1000, 1001]
 TABLES = [keys.prefix(storage, 0) for storage in STORAGES]
@@ -245,7 +245,8 @@ class History:
         assert found == sorted([pair for pair in rows.items() if low <= pair[0] < high], reverse=reverse)
 
 
-@pytest.mark.parametrize("seed", range(60 if SOAK else 3))
+@pytest.mark.fuzz
+@pytest.mark.parametrize("seed", seeds(range(3)))
 def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name, value in TINY:
         monkeypatch.setattr(module, name, value)

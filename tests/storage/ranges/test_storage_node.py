@@ -41,9 +41,9 @@ from storage.ranges.transfer import RangeLender, RangeUnavailable, fetch_range
 from storage.view import StorageView
 from tests.journal.remote.ports import PortCluster, with_ports
 from tests.journal.remote.test_client import until
-from tests.soak import SOAK
 from tests.storage.mvcc import test_derived_indexes as derived
 from tests.storage.ranges.workload import Transaction, Workload, crash_image, fetch_all, row_key
+from tests.tiers import seeds
 
 TABLES = Bounds(FIRST_KEY, END_KEY)
 LOWER, UPPER = Bounds(FIRST_KEY, row_key(1001, 12)), Bounds(row_key(1001, 12), END_KEY)
@@ -226,7 +226,8 @@ def with_storage(
     with_ports(main, entry_bytes_max=2 << 10, event_segment_bytes=16 << 10)
 
 
-@pytest.mark.parametrize("seed", range(20 if SOAK else 1))
+@pytest.mark.fuzz
+@pytest.mark.parametrize("seed", seeds(range(1)))
 def test_replicas_equal_the_model_through_splits_merges_moves_and_kills(tmp_path: Path, seed: int) -> None:
     async def work(storage: Storage) -> None:
         chance, names = storage.workload.random, ["a", "b", "c"]

@@ -25,7 +25,6 @@ from journal.remote.channel import Endpoint
 from journal.runtime.host import real_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, refused
-from tests.soak import soak
 
 pytestmark = [pytest.mark.xdist_group("fleet"), pytest.mark.timeout(600)]
 INVALID = "ValidationException"
@@ -202,7 +201,7 @@ def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -
             asyncio.run(connect(*names))
 
 
-@soak
+@pytest.mark.release
 def test_a_copy_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
     sources, copies, clients = fleet.pair(), [], [fleet.client(EAST), fleet.client(OHIO)]
     fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")

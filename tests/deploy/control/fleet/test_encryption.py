@@ -11,12 +11,11 @@ import pytest
 
 from tests.deploy.control.fleet.fleets import EAST, Fleet, boreal, until
 from tests.deploy.server.keys.places import key_file, mounted_disk
-from tests.soak import soak
 
 MARK = "r7Qx2LmV9zKd"
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_a_revoked_key_causes_no_repair_and_blocks_no_upgrade(tmp_path: Path) -> None:
     key = key_file(file := tmp_path / "customer")

@@ -17,9 +17,8 @@ import pytest
 from deploy.control.service.wake_file import read_wake_time
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, Service, refused
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 
 def test_a_cluster_wakes_without_any_one_region(tmp_path: Path) -> None:

@@ -21,9 +21,8 @@ from frontend.wire.cancellation import NODE_SHIFT
 from journal.proposals.transaction_ids import LEASED_NODES
 from loadtest.target import foreign_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 SETTINGS = {
     "idle_seconds": 2,

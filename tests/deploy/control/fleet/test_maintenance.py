@@ -11,9 +11,8 @@ import pytest
 from deploy.control.service.wake_file import read_position
 from tests.bucket import bucket
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 
 def outcome(directory: Path, kind: str) -> dict[str, str]:

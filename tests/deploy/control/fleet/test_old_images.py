@@ -19,9 +19,8 @@ from frontend.wire.auth.access_keys import AccessKeys
 from loadtest.target import foreign_environment
 from tests.deploy.control.fleet.fleets import EAST, Described, Fleet, boreal, until
 from tests.server import CHECKOUT
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 A, B, C = HOSTS = range(3)
 ROWS = "SELECT count(*), max(i) FROM t"

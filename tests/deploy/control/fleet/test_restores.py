@@ -11,7 +11,6 @@ from deploy.control.service.restores import Request, restoring
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import Service
 from tests.server import ScaleOut, Server
-from tests.soak import soak
 
 TABLE = "CREATE TABLE t (id serial PRIMARY KEY, n int); INSERT INTO t (n) SELECT generate_series(1, 1000)"
 
@@ -33,7 +32,7 @@ def test_a_node_moves_into_a_service(tmp_path: Path) -> None:
             assert connection.execute("SELECT count(*) FROM t").fetchall() == [(1001,)]
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_a_cluster_with_storage_nodes_becomes_a_multi_region_cluster(tmp_path: Path) -> None:
     with ScaleOut() as old, old.gateways[0].connect(autocommit=True) as connection:
@@ -53,7 +52,7 @@ def test_a_cluster_with_storage_nodes_becomes_a_multi_region_cluster(tmp_path: P
         assert [fleet.run(1, each, "SELECT count(*) FROM t") for each in peers] == [[(1001,)]] * 2
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_the_survivor_of_a_lost_cluster_is_restored(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, EAST, EAST, OHIO, WEST, idle_seconds=1) as fleet, Service(tmp_path) as elsewhere:

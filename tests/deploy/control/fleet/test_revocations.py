@@ -22,13 +22,12 @@ from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.settings import ServiceSettings
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import refused
-from tests.soak import soak
 
 pytestmark = pytest.mark.timeout(900)
 DENY = json.dumps({"Statement": {"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnect*", "Resource": "*"}})
 
 
-@soak
+@pytest.mark.release
 def test_the_deletions_of_another_account_do_not_delay_a_deny(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, EAST, EAST) as fleet, contextlib.ExitStack() as sessions:
         key = fleet.services[0].new_key(account="111111111111")
@@ -46,7 +45,7 @@ def test_the_deletions_of_another_account_do_not_delay_a_deny(tmp_path: Path) ->
         until(lambda: not any(any(tmp_path.glob(f"*/*/clusters/{each['identifier']}*")) for each in deleted))
 
 
-@soak
+@pytest.mark.release
 def test_a_host_that_cannot_store_a_deny_takes_no_clients(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, OHIO, WEST) as fleet:
         _, cluster = fleet.pair()
@@ -63,7 +62,7 @@ def test_a_host_that_cannot_store_a_deny_takes_no_clients(tmp_path: Path) -> Non
             fleet.connect(1, cluster).close()
 
 
-@soak
+@pytest.mark.release
 def test_the_api_refuses_a_revoked_key_that_its_host_still_has(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, OHIO, WEST) as fleet, contextlib.ExitStack() as closing:
         key = fleet.services[0].new_key()
@@ -76,7 +75,7 @@ def test_the_api_refuses_a_revoked_key_that_its_host_still_has(tmp_path: Path) -
         refused("UnrecognizedClientException", "", dsql.create_cluster, multiRegionProperties={"witnessRegion": WEST})
 
 
-@soak
+@pytest.mark.release
 def test_a_host_whose_write_of_the_keys_hangs_takes_no_clients(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, EAST, EAST) as fleet, contextlib.ExitStack() as closing:
         key = fleet.services[0].new_key()

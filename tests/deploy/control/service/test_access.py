@@ -29,7 +29,6 @@ from frontend.wire.auth.access_keys import AccessKeys
 from loadtest.service import ZONE, Service, wait_until
 from tests.deploy.control.service.aws import refused
 from tests.deploy.control.service.test_runtime import wait_until_asleep
-from tests.soak import soak
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.long]
 
@@ -175,7 +174,7 @@ def test_metrics_and_logins_reach_the_service(service: Service, cluster: str) ->
     ]
 
 
-@soak
+@pytest.mark.release
 def test_silent_connections_do_not_block_a_cluster_that_is_busy_over_http(tmp_path: Path) -> None:
     (config := tmp_path / "service.toml").write_text("cluster_settings = {authentication_seconds = 300}")
     service = Service(tmp_path, wake_seconds_max=300)

@@ -10,12 +10,11 @@ import pytest
 
 from tests.deploy.control.service.aws import QUICKLY, Service, refused
 from tests.deploy.server.keys.places import eventually, key_file, mounted_disk
-from tests.soak import soak
 
 MARK = "r7Qx2LmV9zKd"
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_customer_managed_key(tmp_path_factory: pytest.TempPathFactory) -> None:
     top = tmp_path_factory.mktemp("keys")

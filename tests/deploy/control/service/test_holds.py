@@ -26,7 +26,6 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.certificates import make_authority, make_node
 from deploy.server.config import Config, MemberSetting
-from tests.soak import soak
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -144,7 +143,7 @@ def test_members_sleep_together_and_keep_an_idle_session(tmp_path: Path, forks: 
     asyncio.run(check())
 
 
-@soak
+@pytest.mark.release
 def test_a_member_that_was_away_or_crashed_catches_up(tmp_path: Path, forks: ForkServer) -> None:
     async def check() -> None:
         async with three_hosts(tmp_path, forks) as hosts:
@@ -173,7 +172,7 @@ def test_a_member_that_was_away_or_crashed_catches_up(tmp_path: Path, forks: For
     asyncio.run(check())
 
 
-@soak
+@pytest.mark.release
 def test_no_statement_fails_while_the_members_fall_asleep(tmp_path: Path, forks: ForkServer) -> None:
     async def check() -> None:
         async with (

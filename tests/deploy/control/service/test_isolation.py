@@ -28,7 +28,6 @@ from deploy.server.admin.api import SOCKET_NAME
 from deploy.server.config import ConfigError
 from frontend.offload.channel import PICKLE, Channel
 from tests.deploy.control.service.aws import Service
-from tests.soak import soak
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
@@ -75,7 +74,7 @@ def test_the_broker_does_not_open_a_file_of_the_kernel(tmp_path: Path) -> None:
             broker._Call(service, Mock(), [special.fileno()], Mock()).get_object("token", "name")
 
 
-@soak
+@pytest.mark.release
 @as_root
 def test_a_branch_by_root_reads_only_what_the_account_may_read(tmp_path: Path) -> None:
     def run_branch(name: str) -> int:

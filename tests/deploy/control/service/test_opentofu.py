@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.control.service.aws import QUICKLY, Service
-from tests.soak import soak
 
 PROVIDER_VERSION = "6.46.0"
 CONFIGURATION = """
@@ -92,7 +91,7 @@ def run_tofu(service: Service, *words: str) -> str:
     return result.stdout
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 def test_peering(tmp_path: Path) -> None:
     regions, plugins = ("us-east-1", "us-east-2"), install() / "plugins"
@@ -110,7 +109,7 @@ def test_peering(tmp_path: Path) -> None:
         assert not any(dsql.list_clusters()["clusters"] for dsql in clients)
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 def test_opentofu(tmp_path: Path) -> None:
     installed = install()

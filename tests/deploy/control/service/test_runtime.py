@@ -41,7 +41,6 @@ from loadtest import service as load
 from loadtest.service import ZONE, Service, wait_until
 from loadtest.target import foreign_environment
 from tests.frontend.http.webhook_receiver import Receiver
-from tests.soak import soak
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -465,7 +464,7 @@ def test_limits_on_awake_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         asyncio.run(check(forks, awake_bytes_max=40 << 20))
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(("name", "count"), [("sleeping", 1000), ("race", 1000), ("kill", 60)])
 def test_at_full_size(name: str, count: int, tmp_path: Path) -> None:

@@ -30,7 +30,6 @@ from tests.deploy.control.service.kinesis import (
 )
 from tests.deploy.control.service.test_api import policy
 from tests.deploy.control.service.test_copies import source, wait
-from tests.soak import soak
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.usefixtures("aws")]
 
@@ -106,7 +105,7 @@ def test_a_stream_from_creation_to_deletion(service: Service, aws: Aws) -> None:
         assert not connection.execute(SLOTS).fetchall()
 
 
-@soak
+@pytest.mark.release
 def test_the_debug_log_has_no_credentials(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with Service(tmp_path, log_level="debug", **ALLOWED) as service:
         Target(service.client().create_cluster()).attach(service.client())
@@ -143,7 +142,7 @@ def test_permissions_and_limits(service: Service) -> None:
     dsql.get_waiter("stream_not_exists").wait(**ids(streams[0]), WaiterConfig=QUICKLY)
 
 
-@soak
+@pytest.mark.release
 def test_the_record_with_the_highest_timestamp_is_the_row(service: Service) -> None:
     dsql = service.client()
     target = Target(cluster := dsql.create_cluster())
@@ -162,7 +161,7 @@ def test_the_record_with_the_highest_timestamp_is_the_row(service: Service) -> N
     assert {key: row["place"] for key, row in rows.items() if row} == {1: 2, 2: 1, 4: 3}
 
 
-@soak
+@pytest.mark.release
 def test_no_sql_hides_a_change_from_the_stream(service: Service, aws: Aws) -> None:
     dsql = service.client()
     target = Target(cluster := dsql.create_cluster())
@@ -189,7 +188,7 @@ def test_no_sql_hides_a_change_from_the_stream(service: Service, aws: Aws) -> No
     dsql.delete_stream(**ids(stream))
 
 
-@soak
+@pytest.mark.release
 def test_commands_and_a_target_that_appears_late(service: Service) -> None:
     dsql = service.client()
     cluster = dsql.create_cluster()
@@ -203,7 +202,7 @@ def test_commands_and_a_target_that_appears_late(service: Service) -> None:
     assert "DELETING" in boreal(*command, "delete-stream", name, boreal(*creation).strip())
 
 
-@soak
+@pytest.mark.release
 def test_failures_sleep_and_crashes_lose_nothing_and_a_copy_sends_nothing(tmp_path: Path, aws: Aws) -> None:
     with Service(tmp_path, idle_seconds=0.5, **ALLOWED) as service:
         dsql = service.client()
@@ -240,7 +239,7 @@ def test_failures_sleep_and_crashes_lose_nothing_and_a_copy_sends_nothing(tmp_pa
         await_status(service.client(), stream, "FAILED", "INTERNAL_ERROR")
 
 
-@soak
+@pytest.mark.release
 def test_undelivered_commits_outlive_all_members(tmp_path: Path, aws: Aws) -> None:
     with Fleet(tmp_path, *[EAST] * 4, idle_seconds=1, host_lost_seconds=3, **ALLOWED_IN_FLEET) as fleet:
         target = Target(cluster := fleet.client().create_cluster())
@@ -259,7 +258,7 @@ def test_undelivered_commits_outlive_all_members(tmp_path: Path, aws: Aws) -> No
         await_status(fleet.client(), stream, "ACTIVE")
 
 
-@soak
+@pytest.mark.release
 def test_a_stream_has_the_commits_of_all_regions(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=1, **ALLOWED_IN_FLEET) as fleet:
         east, ohio = fleet.pair()

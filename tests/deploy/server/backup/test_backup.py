@@ -43,7 +43,6 @@ from journal.runtime.host import SystemDisk
 from loadtest.target import foreign_environment
 from tests.bucket import bucket
 from tests.server import Server
-from tests.soak import soak
 
 Written = tuple[Segment, RecordBoundary] | None
 
@@ -494,7 +493,7 @@ def test_other_objects_and_other_databases(history: History, tmp_path: Path) -> 
     assert restored(tmp_path / "own", tmp_path / "again").position > ROWS
 
 
-@soak
+@pytest.mark.release
 def test_a_real_object_store(tmp_path: Path) -> None:
     """Use the CLI as an operator would: run a continuous backup, then restore to a point in time."""
     with bucket() as environment, Server(tmp_path / "node") as server:

@@ -43,7 +43,6 @@ from tests.deploy.server.keys.places import boreal, key_file, mounted_disk
 from tests.deploy.tools.mcp.test_server import failure, in_process
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import ScaleOut, Server
-from tests.soak import soak
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -133,7 +132,7 @@ def test_erasure_names_the_branches_that_exist(source: Server, tmp_path: Path) -
     assert f"{tmp_path}/deleted" not in output
 
 
-@soak
+@pytest.mark.release
 def test_an_agent_commits_on_a_branch_and_gains_nothing(source: Server) -> None:
     run(source.dsn, "CREATE ROLE agent LOGIN; ALTER ROLE agent SET boreal.read_only_session = 'rollback'")
     run(source.dsn, "ALTER TABLE t OWNER TO agent; GRANT CREATE ON SCHEMA public TO agent; CREATE TABLE secret ()")
@@ -175,7 +174,7 @@ def test_a_disposable_node_lifts_only_the_ban_on_commits() -> None:
                 run(dsn, f"SELECT {function}")
 
 
-@soak
+@pytest.mark.release
 def test_branches_of_temporary_nodes(boreal_branch: Node, tmp_path: Path) -> None:
     run(boreal_branch.dsn, TABLE)
     with boreal_branch.branch() as second:
@@ -184,7 +183,7 @@ def test_branches_of_temporary_nodes(boreal_branch: Node, tmp_path: Path) -> Non
         pass
 
 
-@soak
+@pytest.mark.release
 def test_a_branch_has_all_or_nothing_of_a_large_transaction(source: Server, tmp_path: Path) -> None:
     sql, directories = "INSERT INTO t SELECT -n, repeat(md5(n::text), 30) FROM generate_series(1, 80000) n", []
     with ThreadPoolExecutor() as threads:
@@ -203,7 +202,7 @@ def test_a_branch_has_all_or_nothing_of_a_large_transaction(source: Server, tmp_
         assert node.verify()["ok"]
 
 
-@soak
+@pytest.mark.release
 def test_a_branch_without_commits_can_be_backed_up(source: Server, tmp_path: Path) -> None:
     branch(source.data, tmp_path)
     with Server(tmp_path) as node:
@@ -213,7 +212,7 @@ def test_a_branch_without_commits_can_be_backed_up(source: Server, tmp_path: Pat
         assert run(node.dsn, "TABLE t") == [(1, "old")]
 
 
-@soak
+@pytest.mark.release
 def test_a_branch_of_a_follower_founds_a_cluster(tmp_path: Path) -> None:
     old, new = LocalCluster.make(tmp_path / "old"), LocalCluster.make(tmp_path / "new", regions=1, witness=False)
     try:
@@ -255,7 +254,7 @@ def test_a_branch_of_a_follower_founds_a_cluster(tmp_path: Path) -> None:
         boreal("verify", "--data", new.data(name))
 
 
-@soak
+@pytest.mark.release
 def test_a_branch_forgets_the_storage_nodes(tmp_path: Path) -> None:
     with ScaleOut(member_roles="journal,storage,frontend", storage_nodes=1, gateways=0) as cluster:
         run((member := cluster.members[0]).dsn, TABLE)
@@ -266,7 +265,7 @@ def test_a_branch_forgets_the_storage_nodes(tmp_path: Path) -> None:
     assert node.verify()["ok"]
 
 
-@soak
+@pytest.mark.release
 def test_revoking_the_key_stops_a_branch(tmp_path: Path) -> None:
     settings = {"kms_key": key_file(tmp_path / "key"), "kms_check_seconds": "0.2", "kms_grace_seconds": "1"}
     with mounted_disk(tmp_path) as disk, Server(disk.path / "source", **settings) as source:
@@ -280,7 +279,7 @@ def test_revoking_the_key_stops_a_branch(tmp_path: Path) -> None:
             assert node.process.wait() == source.process.wait() == EXIT_KEY
 
 
-@soak
+@pytest.mark.release
 def test_branches_of_a_service_are_exact_under_writes(tmp_path: Path) -> None:
     measure(tmp_path, megabytes=2, count=1)
 

@@ -44,9 +44,8 @@ from storage.encoding import keys
 from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.view import StorageView
 from tests.server import Server
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.xdist_group("backup by range"), pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.release, pytest.mark.xdist_group("backup by range"), pytest.mark.timeout(1200)]
 
 SECONDS_MAX = 240.0
 SETTINGS = {

@@ -31,7 +31,6 @@ from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.log.timelines import Timelines, TooManyTimelines
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import Server
-from tests.soak import soak
 
 pytestmark = pytest.mark.xdist_group("timelines")
 Connection = psycopg.Connection[Any]
@@ -221,7 +220,9 @@ def test_repeated_restores(original: Original, copy: Server, tmp_path: Path) -> 
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("is_recent", [pytest.param(False, marks=soak), True], ids=["all events", "base"])
+@pytest.mark.parametrize(
+    "is_recent", [pytest.param(False, marks=pytest.mark.release), True], ids=["all events", "base"]
+)
 def test_all_members_of_a_restored_cluster_have_the_same_lsns(
     original: Original, tmp_path: Path, is_recent: bool
 ) -> None:

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from contextlib import closing
 
+import pytest
+
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.comparison import contents
 from storage.encoding import keys
 from storage.mvcc.catalog_history import owned_prefixes
 from storage.view import StorageView
 from tests.server import Server
-from tests.soak import soak
 
 FILL = "CREATE TABLE t (a int, b text UNIQUE); INSERT INTO t SELECT g, md5(g::text) FROM generate_series(1, {}) g"
 ENDINGS = [
@@ -25,7 +26,7 @@ ENDINGS = [
 ]
 
 
-@soak
+@pytest.mark.release
 def test_only_the_keys_of_existing_relations_remain() -> None:
     with Server() as node:
         with node.connect() as connection:

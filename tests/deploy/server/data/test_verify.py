@@ -29,7 +29,7 @@ from storage.encoding.rows import row_encoder, table_decoder
 from storage.view import StorageView
 from tests.deploy.kept import DIRECTORY, SMALL
 from tests.server import Server
-from tests.soak import sample
+from tests.tiers import sample
 
 ROOT = Path(__file__).parents[4]
 pytestmark = pytest.mark.xdist_group("verify")

@@ -20,9 +20,8 @@ from deploy.server.keys import directory, fscrypt
 from deploy.server.keys.kms import EncryptionError
 from tests.deploy.server.keys.places import Disk, Kms, boreal, eventually, key_file, moto, mounted_disk, vault
 from tests.server import ScaleOut, Server
-from tests.soak import soak
 
-pytestmark = [soak, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 ROW, KEY, INDEXED, SORTED, LARGE = MARKS = (
     "r7Qx2LmV9zKd",

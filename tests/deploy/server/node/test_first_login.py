@@ -21,7 +21,6 @@ from frontend.wire.auth.admission import AuthConfig, Authenticator, NoRoles
 from frontend.wire.auth.hba import NameMapping, parse_mappings
 from journal.system import user_of
 from tests.server import Server
-from tests.soak import soak
 
 ENCRYPTION = "SELECT ssl, version FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
 
@@ -61,7 +60,7 @@ def test_node_owner_logs_in_by_unix_socket_and_sets_a_password(server: Server) -
         psycopg.connect(server.dsn, password="second")
 
 
-@soak
+@pytest.mark.release
 def test_node_without_a_certificate_generates_one() -> None:
     """A node that other machines can reach uses TLS from its first start, and keeps its certificate."""
     with Server(pg_host="0.0.0.0") as node:

@@ -10,7 +10,6 @@ either all of the transaction or none of it.
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -23,7 +22,7 @@ import pytest
 from tests.server import Server
 
 pytestmark = [
-    pytest.mark.skipif(os.environ.get("TEST_SOAK") != "1", reason="minutes; part of make soak"),
+    pytest.mark.release,
     pytest.mark.timeout(3600),
 ]
 

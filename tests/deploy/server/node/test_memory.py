@@ -27,7 +27,6 @@ from frontend.session.protocol.memory_pressure import end_largest
 from journal.system import host_memory_bytes
 from tests.deploy.server.data.test_retention import connect, running
 from tests.server import Server
-from tests.soak import soak
 
 MIB = 1 << 20
 
@@ -145,7 +144,7 @@ def test_a_session_that_has_sent_commit_is_left_alone(tmp_path: Path, monkeypatc
         assert client.execute("SELECT count(*) FROM t").fetchone() == (1,)
 
 
-@soak
+@pytest.mark.release
 def test_a_session_whose_portals_hold_parameters_is_ended(server: Server) -> None:
     with server.connect() as hog, pytest.raises(psycopg.OperationalError):
         hog.execute("BEGIN")

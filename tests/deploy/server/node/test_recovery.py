@@ -14,7 +14,7 @@ from journal.log.raft_log import RaftLog
 from tests.deploy.server.backup.test_branch import run
 from tests.deploy.server.keys.places import boreal
 from tests.server import Server, free_port
-from tests.soak import needs_full_node, soak
+from tests.tiers import needs_full_node
 
 pytestmark = [pytest.mark.long, needs_full_node("it starts its own members")]
 
@@ -52,7 +52,7 @@ def test_a_survivor_keeps_what_only_its_raft_log_has(tmp_path: Path, monkeypatch
         assert row == (1998, True)
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
     cluster, names = LocalCluster.make(tmp_path / "cluster"), ["n1", "n2", "n3"]

@@ -42,7 +42,6 @@ from tests.deploy.control.fleet.fleets import boreal
 from tests.deploy.server.keys.places import key_file, mounted_disk
 from tests.deploy.server.node.test_iam import ENDPOINT, sign
 from tests.server import ScaleOut, Server, start_together
-from tests.soak import soak
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -351,7 +350,7 @@ def test_no_value_repeats_while_a_sequence_is_altered(each: list[Connection]) ->
     assert len({*drawers[0].result(), *drawers[1].result()}) == 600
 
 
-@pytest.mark.parametrize("command", ["branch", pytest.param("restore", marks=soak)])
+@pytest.mark.parametrize("command", ["branch", pytest.param("restore", marks=pytest.mark.release)])
 def test_a_copy_has_no_leases_or_locks_of_its_source(
     node: Server, each: list[Connection], tmp_path: Path, command: str
 ) -> None:
@@ -397,7 +396,9 @@ def test_drop_database(node: Server, each: list[Connection]) -> None:
             eventually(lambda: not users[2].execute("SELECT 1"))
 
 
-@pytest.mark.parametrize("settings", [{}, pytest.param({"slice_ms_max": "0"}, marks=soak)], ids=["inline", "forked"])
+@pytest.mark.parametrize(
+    "settings", [{}, pytest.param({"slice_ms_max": "0"}, marks=pytest.mark.release)], ids=["inline", "forked"]
+)
 def test_statistics_views_count_all_processes(node: Server, settings: dict[str, str]) -> None:
     with ExitStack() as stack:
         if settings:
@@ -550,7 +551,7 @@ def test_life_of_a_data_directory(tmp_path: Path) -> None:
         assert verify_directory(node.data).ok
 
 
-@soak
+@pytest.mark.release
 def test_tls_rules_reload_and_backoff(tmp_path: Path) -> None:
     def certify(name: str) -> dict[str, object]:
         make_authority(tmp_path / name)
@@ -586,7 +587,7 @@ def test_tls_rules_reload_and_backoff(tmp_path: Path) -> None:
             pass
 
 
-@soak
+@pytest.mark.release
 def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
     with Server(workers="2") as node, node.connect():
         [worker] = workers_of(node)
@@ -599,7 +600,7 @@ def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
         assert "worker 1 has hung" in node.log.read_text()
 
 
-@pytest.mark.parametrize("pause_seconds", [2, pytest.param(8, marks=soak)])
+@pytest.mark.parametrize("pause_seconds", [2, pytest.param(8, marks=pytest.mark.release)])
 def test_a_stalled_main_process_keeps_the_locks(pause_seconds: int) -> None:
     with Server(workers=str(COUNT)) as node, sessions(node) as each:  # with the real timeouts
         each[0].execute("CREATE TABLE held AS SELECT 0 AS n")
@@ -617,7 +618,7 @@ def test_a_stalled_main_process_keeps_the_locks(pause_seconds: int) -> None:
         assert "now manages the row locks" not in node.log.read_text()[logged:]
 
 
-@soak
+@pytest.mark.release
 def test_a_snapshot_at_a_worker_outlives_the_retention() -> None:
     with Server(workers="2", retention_hours="0.0001") as node, sessions(node, 2) as (main, other):
         main.execute("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0)")
@@ -630,7 +631,7 @@ def test_a_snapshot_at_a_worker_outlives_the_retention() -> None:
             assert value(other, "SELECT sum(n) FROM t") == 0
 
 
-@soak
+@pytest.mark.release
 def test_erasure() -> None:
     markers = Markers()
     with Server(workers="2", **SETTINGS) as node, sessions(node, 2) as (_, other):
@@ -644,7 +645,7 @@ def test_erasure() -> None:
         assert erase(node)["finished"]
 
 
-@soak
+@pytest.mark.release
 def test_encryption_and_revocation(tmp_path: Path) -> None:
     mark, file = "l3Ct7NqU8wPb", tmp_path / "key"
     settings = {"kms_key": key_file(file), "kms_check_seconds": "0.5", "transaction_memory_bytes": str(1 << 16)}
@@ -666,7 +667,7 @@ def test_encryption_and_revocation(tmp_path: Path) -> None:
         assert "except for files" not in node.log.read_text()
 
 
-@soak
+@pytest.mark.release
 def test_dsql_profile_with_its_local_ca() -> None:
     with Server(workers="2", profile="dsql") as node:
         key = AccessKeys(node.data / "access-keys.json").create("later")
@@ -694,7 +695,7 @@ def _count_up(each: list[Connection]) -> None:
     assert pids <= {pid for (pid,) in each[-1].execute("SELECT pid FROM pg_stat_activity")}
 
 
-@soak
+@pytest.mark.release
 def test_members_with_workers_and_mutual_tls(tmp_path: Path) -> None:
     make_authority(tmp_path / "ca")
     cluster = ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles="journal,storage,frontend")
@@ -716,7 +717,7 @@ def test_members_with_workers_and_mutual_tls(tmp_path: Path) -> None:
         assert cluster.stop() == 0
 
 
-@soak
+@pytest.mark.release
 def test_a_member_starts_its_workers_once_it_has_a_quorum() -> None:
     cluster = ScaleOut(members=2, storage_nodes=0, gateways=0, member_roles="journal,storage,frontend")
     first, second = cluster.members
@@ -734,7 +735,7 @@ def test_a_member_starts_its_workers_once_it_has_a_quorum() -> None:
         cluster.kill()
 
 
-@soak
+@pytest.mark.release
 def test_a_stateless_gateway_with_workers() -> None:
     cluster = ScaleOut(storage_nodes=1, gateways=0)
     gateway = cluster.new_gateway(workers="2")

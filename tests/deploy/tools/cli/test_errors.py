@@ -126,7 +126,6 @@ def ports() -> Iterator[dict[str, int]]:
 
 @pytest.fixture(autouse=True)
 def broken_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.delenv("TEST_SOAK", raising=False)  # A command would reject it as an unknown setting.
     monkeypatch.chdir(tmp_path)
     Path("binary").write_bytes(b"\xff\x00")
     Path("text").write_text("some words")

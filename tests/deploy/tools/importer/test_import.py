@@ -20,7 +20,6 @@ from deploy.tools.sql_scripts import statements
 from tests.deploy.tools.importer.harness import CHANGES, READY, SHOP, Move, new_move
 from tests.oracle import Oracle, client
 from tests.server import Server
-from tests.soak import soak
 
 pytestmark = pytest.mark.long
 
@@ -38,7 +37,7 @@ def findings(output: str) -> dict[str, str]:
     return found
 
 
-@pytest.mark.parametrize("batch_kb", ["8192", pytest.param("1", marks=soak)])
+@pytest.mark.parametrize("batch_kb", ["8192", pytest.param("1", marks=pytest.mark.release)])
 def test_every_kind_of_table_and_change(move: Move, batch_kb: str) -> None:
     move.source.execute(SHOP)
     for setting in ("datestyle = SQL, DMY", "extra_float_digits = -3", "intervalstyle = iso_8601", "timezone = Japan"):

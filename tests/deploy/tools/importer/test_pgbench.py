@@ -18,7 +18,7 @@ import pytest
 from tests.deploy.tools.importer.harness import READY, Move, new_move
 from tests.oracle import Oracle, client
 from tests.server import Server
-from tests.soak import SOAK, soak
+from tests.tiers import FUZZ
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -39,7 +39,7 @@ def under_pgbench(move: Move, accounts: int, rate: int) -> Iterator[None]:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as pgbench:
         try:
             assert pgbench.stdin is not None
-            pgbench.stdin.write(script.replace("100000 * :scale", str(accounts)) + ("" if SOAK else SLOWDOWN))
+            pgbench.stdin.write(script.replace("100000 * :scale", str(accounts)) + ("" if FUZZ else SLOWDOWN))
             pgbench.stdin.close()
             yield
             assert pgbench.poll() is None, "the import has made the source's transactions fail"
@@ -49,10 +49,11 @@ def under_pgbench(move: Move, accounts: int, rate: int) -> Iterator[None]:
     move.source.execute(f"SELECT pg_terminate_backend(pid, 60000) {clients}")  # a COMMIT may still be running
 
 
+@pytest.mark.fuzz
 def test_killed_twice(postgresql: Oracle, nodes: list[Server]) -> None:
-    options = ["--batch-kb", "8192" if SOAK else "16"]
+    options = ["--batch-kb", "8192" if FUZZ else "16"]
     with new_move(postgresql, nodes[0]) as move:
-        with under_pgbench(move, *((200_000, 300) if SOAK else (5000, 100))):
+        with under_pgbench(move, *((200_000, 300) if FUZZ else (5000, 100))):
             first = move.start(*options)
             first.wait_until(lambda: move.in_target("SELECT true FROM pgbench_accounts WHERE aid = 1"))
             first.kill()
@@ -72,7 +73,8 @@ def test_killed_twice(postgresql: Oracle, nodes: list[Server]) -> None:
         move.assert_equal()
 
 
-@soak
+@pytest.mark.fuzz
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(3))
 def test_killed_at_random_times(postgresql: Oracle, nodes: list[Server], seed: int) -> None:
     generator = random.Random(seed)

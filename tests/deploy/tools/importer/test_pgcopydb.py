@@ -12,10 +12,9 @@ import pytest
 from tests.deploy.tools.importer.harness import SHOP, new_move
 from tests.oracle import Oracle, client
 from tests.server import Server
-from tests.soak import soak
 
 
-@soak
+@pytest.mark.release
 @pytest.mark.skipif(shutil.which("pgcopydb") is None, reason="needs pgcopydb")
 @pytest.mark.timeout(600)
 def test_clone(postgresql: Oracle, nodes: list[Server], tmp_path: Path) -> None:

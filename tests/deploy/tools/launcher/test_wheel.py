@@ -20,7 +20,6 @@ import pytest
 from deploy import VERSION
 from deploy.hosts import package
 from loadtest.target import foreign_environment
-from tests.soak import soak
 
 ROOT = Path(__file__).parents[4]
 
@@ -130,7 +129,7 @@ def test_commands_in_a_project_with_the_same_package_names(scripts: Path, projec
     assert VERSION in run(scripts / "boreal", "--version", cwd=project)
 
 
-@soak
+@pytest.mark.release
 def test_a_cluster_in_a_project_with_the_same_package_names(scripts: Path, project: Path) -> None:
     (project / "deploy/__init__.py").touch()
     command = [scripts / "python", "-m", "boreal", "cluster", "start", "--base-port", "0"]

@@ -9,7 +9,6 @@ both servers. Functions whose results vary between servers or calls use hand-wri
 from __future__ import annotations
 
 import itertools
-import os
 import random
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -24,10 +23,11 @@ from frontend.builtin.registry import AGGREGATES, SET_RETURNING, WINDOWS
 from tests.frontend.sql.functions.tables import shared_functions
 from tests.oracle import Oracle
 from tests.server import Server as Node
+from tests.tiers import FUZZ, salted
 
 frontend.sql.functions.load()
 
-CALLS_MAX = 20 if os.environ.get("TEST_SOAK") else 2
+CALLS_MAX = 20 if FUZZ else 2
 VALUES: dict[str, list[str]] = {
     "bool": ["true", "false"],
     "int2": ["3::int2", "-7::int2"],
@@ -252,7 +252,7 @@ GROUP_SIZE = 25
 def _drawn(signature: str, proc: Proc) -> Iterator[str]:
     """Yield up to CALLS_MAX argument lists for a function, as SQL text."""
     rows = list(itertools.product(*[VALUES[procs.type_name(oid)] for oid in proc.argument_types]))
-    for row in rows if len(rows) <= CALLS_MAX else random.Random(signature).sample(rows, CALLS_MAX):
+    for row in rows if len(rows) <= CALLS_MAX else random.Random(salted(signature)).sample(rows, CALLS_MAX):
         yield ", ".join(row)
 
 
@@ -325,6 +325,7 @@ class Server:
             return [answer for call in group for answer in self.answers([call])]
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 def test_every_function(boreal: Node, oracle: Oracle) -> None:
     everything = list(calls())

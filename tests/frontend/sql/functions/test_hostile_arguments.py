@@ -8,7 +8,6 @@ per function.
 
 from __future__ import annotations
 
-import os
 import random
 from collections.abc import Callable, Iterator
 from itertools import islice
@@ -28,10 +27,11 @@ from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import TypeEntry, is_supported, type_by_oid
 from storage.catalog.type_oids import array_of
 from tests.frontend.sql.functions.comparison import CONTEXT, SessionDouble
+from tests.tiers import FUZZ, salted
 
 functions.load()
 
-CALLS = 200 if os.environ.get("TEST_SOAK") else 2
+CALLS = 200 if FUZZ else 2
 """Number of calls per function."""
 ROWS_MAX = 20
 
@@ -381,7 +381,7 @@ def _calls(
     proc = procs.proc_by_signature(signature)
     if proc is None:
         return
-    chance = random.Random(signature)
+    chance = random.Random(salted(signature))
     for _ in range(CALLS if proc.argument_types else 1):
         element = chance.choice(_ELEMENTS)
 
@@ -401,6 +401,7 @@ def _calls(
         yield [chance.choice(values[oid]) for oid in given], keywords
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_functions_take_hostile_values(values: dict[int, list[Any]]) -> None:
@@ -420,6 +421,7 @@ def test_functions_take_hostile_values(values: dict[int, list[Any]]) -> None:
     assert not faults
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_functions_that_return_sets_take_hostile_values(values: dict[int, list[Any]]) -> None:
@@ -436,6 +438,7 @@ def test_functions_that_return_sets_take_hostile_values(values: dict[int, list[A
     assert not faults
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_aggregates_take_hostile_values(values: dict[int, list[Any]]) -> None:

@@ -26,7 +26,7 @@ from frontend.types.registry import type_by_name
 from storage.encoding.records import record_class
 from tests.frontend.sql.functions.comparison import CONTEXT, Argument, check, check_aggregate, connect, ours, theirs
 from tests.oracle import Oracle
-from tests.soak import examples
+from tests.tiers import examples
 
 
 @pytest.fixture(scope="module")

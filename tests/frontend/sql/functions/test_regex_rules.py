@@ -17,7 +17,7 @@ import pytest
 from frontend.sql.functions.text.pattern_matching import regexp_match, regexp_replace_flags
 from tests.frontend.sql.functions.comparison import check, connect
 from tests.oracle import Oracle
-from tests.soak import SOAK
+from tests.tiers import FUZZ
 
 
 def _all(*choices: Sequence[str]) -> list[str]:
@@ -51,13 +51,14 @@ def connection(oracle: Oracle) -> Iterator[psycopg.Connection[Any]]:
         yield opened
 
 
+@pytest.mark.fuzz
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("shape", SHAPES)
 def test_small_patterns(connection: psycopg.Connection[Any], shape: str) -> None:
     query = "SELECT t, regexp_match(t, $1), regexp_replace(t, $1, $2, 'g') FROM unnest($3::text[]) t"
     wrong = {}
-    for pattern in SHAPES[shape][:: 1 if SOAK else 41]:
+    for pattern in SHAPES[shape][:: 1 if FUZZ else 41]:
         for text, *expected in connection.execute(query, (pattern, REPLACEMENT, TEXTS)).fetchall():
             found = [regexp_match(text, pattern), regexp_replace_flags(text, pattern, REPLACEMENT, "g")]
             if found != expected:

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from frontend.types.regular_expressions import compile_expression
 from tests.frontend.sql.functions.comparison import Argument, check, connect, ours, theirs
 from tests.oracle import Oracle
-from tests.soak import examples
+from tests.tiers import examples
 
 
 @pytest.fixture(scope="module")

@@ -27,7 +27,7 @@ from frontend.wire.auth import access_keys
 from frontend.wire.auth.access_keys import AccessKey, AccessKeyError, AccessKeys
 from frontend.wire.auth.policies import InvalidPolicy, is_allowed, parse_policy
 from frontend.wire.auth.sigv4 import InvalidSignature, create_token, sign_request, verify_request, verify_token
-from tests.soak import examples
+from tests.tiers import examples
 
 ID, SECRET = "TESTKEY", "0123456789abcdef/+"
 OWN, OTHER = "000000000000", "111111111111"

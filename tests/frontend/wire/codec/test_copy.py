@@ -24,7 +24,7 @@ from frontend.wire.codec import copy_in, copy_out
 from frontend.wire.codec.copy_binary import BinaryDecoder
 from frontend.wire.codec.copy_options import BINARY_SIGNATURE, CopyOptions
 from tests.oracle import Oracle
-from tests.soak import examples
+from tests.tiers import examples
 
 COLUMNS = ["a", "b"]
 Outcome = tuple[str, Any]

@@ -1,0 +1,98 @@
+"""Run the parts of `make release-check`, or those named, and print their results and the tests that could not run.
+
+The exit status is 1 if a part has failed. Each part's output is in `LOGS`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import NamedTuple
+from xml.etree import ElementTree
+
+LOGS = Path("build/release-check")
+
+
+class Part(NamedTuple):
+    """The tests of one pytest run.
+
+    Attributes:
+        arguments: The paths and options that select them.
+        markers: The expression for `pytest -m`.
+        workers: The number of pytest-xdist workers.
+        variable: An environment variable that selects another kind of node (`tests.server`).
+    """
+
+    arguments: str
+    markers: str
+    workers: int = 4
+    variable: str = ""
+
+
+PARTS = {
+    "hosts": Part("tests/hosts", "release", 0),
+    "scenarios": Part("tests --ignore=tests/hosts --ignore=tests/products", "release"),
+    "products": Part("tests/products", "release", 2),
+    "ci": Part("tests", "not release"),
+    "gateways": Part("tests/compat tests/metamorphic tests/frontend", "not release", 3, "SCALE_OUT"),
+    "workers": Part("tests/compat", "not release", 3, "WITH_WORKERS"),
+    "portable": Part("tests/compat", "not release", 3, "PORTABLE"),
+}
+
+
+def run(name: str) -> tuple[bool, str]:
+    """Run a part, and return whether it has passed, and its summary."""
+    part, began, report, log = PARTS[name], time.monotonic(), LOGS / f"{name}.xml", LOGS / f"{name}.log"
+    command = [sys.executable, "-m", "pytest", *part.arguments.split(), "-m", part.markers, f"-n{part.workers}"]
+    command += ["--instafail", "--timeout=900", "--cpu-times=20", f"--junitxml={report}"]
+    report.unlink(missing_ok=True)
+    print(f"{name}: started, see {log}", flush=True)
+    with log.open("w") as output:
+        environment = os.environ | ({part.variable: "1"} if part.variable else {})
+        has_passed = not subprocess.run(command, env=environment, stdout=output, stderr=output).returncode
+    passed_count, cpu_seconds, others = 0, 0.0, Counter[str]()
+    for case in ElementTree.parse(report).iter("testcase") if report.exists() else ():
+        cpu_seconds += sum(float(each.attrib["value"]) for each in case.findall("*/property[@name='cpu_seconds']"))
+        if (skipped := case.find("skipped")) is not None:
+            others[f"NOT RUN  {case.get('classname')}: {skipped.get('message')}"] += 1
+        elif case.findall("failure") or case.findall("error"):
+            others[f"FAILED   {case.get('classname')}: {case.get('name')}"] += 1
+        else:
+            passed_count += 1
+    times = f"{(time.monotonic() - began) / 60:.1f} min, {cpu_seconds / 60:.1f} min of CPU time"
+    lines = [f"{name}: {'' if has_passed else 'FAILED, '}{passed_count} passed in {times}"]
+    print(lines[0], flush=True)
+    return has_passed, "\n".join(lines + [f"{count:6} {text}" for text, count in sorted(others.items())])
+
+
+def main() -> int:
+    """Parse the arguments and run."""
+    parser = argparse.ArgumentParser(prog="python -m tests.release_check", description=__doc__)
+    parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
+    names = parser.parse_args().parts or list(PARTS)
+    if unknown := [name for name in names if name not in PARTS]:
+        parser.error(f"there is no part {unknown[0]}; choose from {', '.join(PARTS)}")
+    commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
+    began = time.monotonic()
+    LOGS.mkdir(parents=True, exist_ok=True)
+    with ThreadPoolExecutor(1) as beside:  # The tests on hosts run one at a time, and mostly wait.
+        hosts = beside.map(run, {"hosts"} & set(names))
+        results = [*[run(name) for name in names if name != "hosts"], *hosts]
+    has_passed = all(each for each, _ in results)
+    print("", *[summary for _, summary in results], sep="\n")
+    if left_out := [name for name in PARTS if name not in names]:
+        print(f"NOT RUN: {', '.join(left_out)}")
+    print(
+        f"release-check of {commit}: {'passed' if has_passed else 'FAILED'} in {(time.monotonic() - began) / 60:.0f} min"
+    )
+    return int(not has_passed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
