@@ -88,9 +88,8 @@ def main() -> int:
     print("", *[summary for _, summary in results], sep="\n")
     if left_out := [name for name in PARTS if name not in names]:
         print(f"NOT RUN: {', '.join(left_out)}")
-    print(
-        f"release-check of {commit}: {'passed' if has_passed else 'FAILED'} in {(time.monotonic() - began) / 60:.0f} min"
-    )
+    minutes = (time.monotonic() - began) / 60
+    print(f"release-check of {commit}: {'passed' if has_passed else 'FAILED'} in {minutes:.0f} min")
     return int(not has_passed)
 
 

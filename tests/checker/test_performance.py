@@ -113,7 +113,7 @@ def seconds(count: int) -> tuple[float, float]:
 @pytest.mark.fuzz
 @pytest.mark.timeout(600)  # Wall-clock time, which grows on a busy machine.
 def test_many_transactions_in_linear_time() -> None:
-    """Check 50,000 transactions in a soak run, and 10,000 otherwise."""
+    """Check 50,000 transactions in `make fuzz`, and 10,000 otherwise."""
     count = 50_000 if FUZZ else 10_000
     small = seconds(count // 5)
     large = seconds(count)

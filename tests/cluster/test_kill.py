@@ -10,7 +10,7 @@ node is killed at a random time. After the restart:
 - the sum of all balances is unchanged.
 
 The node is then stopped, and `boreal verify` checks that the storage view equals a replay of the journal. The node is
-killed twice in `make test` and twenty times in `make soak`.
+killed twice in `make test` and twenty times in `make fuzz`.
 """
 
 from __future__ import annotations

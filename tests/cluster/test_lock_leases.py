@@ -2,8 +2,9 @@
 
 Method: three real nodes of one region, which lease locks at every chance (`tests.eager_leases`). Each test first writes
 through the second node until that needs no round trip, and then takes a lock there of which the manager knows nothing.
-A session at the manager, at the same node or at the third one must meet that lock as it would in PostgreSQL. The soak
-repeats the tests on stateless gateways. tests/frontend/services/test_lock_manager.py covers the order of messages.
+A session at the manager, at the same node or at the third one must meet that lock as it would in PostgreSQL. `make
+release-check` repeats the tests on stateless gateways. tests/frontend/services/test_lock_manager.py covers the order of
+messages.
 """
 
 from __future__ import annotations

@@ -2,8 +2,9 @@
 
 Method: three voting members of one region run as real processes; the first is the lock manager. The interleavings of
 tests/compat/test_interleavings.py run with their sessions on different nodes and must match PostgreSQL. Other tests
-cover the load of clients that never retry, large statements, the lock views, and the loss of a node. The soak repeats
-them on stateless gateways, on a full node with two of those, and with lock leases that are granted at every chance.
+cover the load of clients that never retry, large statements, the lock views, and the loss of a node. `make
+release-check` repeats them on stateless gateways, on a full node with two of those, and with lock leases that are
+granted at every chance.
 """
 
 from __future__ import annotations

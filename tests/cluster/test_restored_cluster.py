@@ -5,7 +5,7 @@ member, and then the backup and all nodes are killed. The backup is restored to 
 hosts. In both regions the new cluster must have everything committed up to that time, and it must accept an additional
 member. A member that starts without having been restored is rejected.
 
-With `TEST_SOAK=1`, a further test uses a million rows, a real object store, and clients that write in both regions
+In `make release-check`, a further test uses a million rows, a real object store, and clients that write in both regions
 until the end. It compares the restored journal with that of the lost cluster and prints how long the restore took.
 """
 

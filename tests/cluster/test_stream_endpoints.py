@@ -4,7 +4,7 @@ Goal: while any one port has more bad connections than the node has file descrip
 commits become durable in new files, the other ports respond, and the node keeps running afterwards.
 
 Method: start a node with a low file descriptor limit. Many connections each send the start of a first message, continue
-byte by byte, and reconnect when they are closed. `make test` uses hundreds of connections and `make soak` thousands.
+byte by byte, and reconnect when they are closed. `make test` uses hundreds of connections and `make fuzz` thousands.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Goal: at the end, the subscriber's tables equal the cluster's.
 
 Method: clients write in both full regions. The subscriber's connection string lists both nodes, and each connection
 picks one at random. The test repeatedly kills either node, the subscriber and the replication connection. It runs only
-in `make soak` (TEST_SOAK=1).
+in `make release-check`.
 """
 
 from __future__ import annotations

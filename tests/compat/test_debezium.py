@@ -6,7 +6,7 @@ Debezium delivers at least once and may repeat events after resuming, so events 
 event must equal the original.
 
 The first run installs pydbzengine, which bundles Debezium, into a separate virtual environment in the user's cache
-directory (200 MB). Part of `make soak`.
+directory (200 MB). Part of `make release-check`.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 An assignment skips its check if the expression already has the domain or the modifier. An expression that is wrongly
 labeled therefore stores invalid values, and passes them to SECURITY DEFINER functions. Method: assign each form of
-expression, and in the soak each pair of forms, to columns of constrained types. Boreal may refuse a form, but what it
-stores must be what PostgreSQL stores or, where PostgreSQL has no such form, valid.
+expression, and in `make fuzz` each pair of forms, to columns of constrained types. Boreal may refuse a form, but what
+it stores must be what PostgreSQL stores or, where PostgreSQL has no such form, valid.
 
 One form is left out: `unnest` of records with different modifiers, which only PostgreSQL refuses. Neither server checks
 a field against the length or precision in a column definition list.

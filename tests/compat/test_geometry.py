@@ -2,7 +2,7 @@
 
 Method: both servers evaluate every function of these types, and their text input, for random arguments. Coordinates
 come from a small grid, so that objects often touch, with some that are within the tolerance of it, huge, tiny, infinite
-or NaN. The soak runs fifty times as many cases.
+or NaN. `make fuzz` runs fifty times as many cases.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ transcript records in session order the results of the statements that finished 
 Blocking is detected with pg_blocking_pids, so the tests do not depend on timing.
 
 Further cases are generated at random. Steps run on PostgreSQL one at a time, each in a session that is not blocked.
-Boreal must then give the same transcript and end with the same table contents. `TEST_SOAK=1` generates several
+Boreal must then give the same transcript and end with the same table contents. `make fuzz` generates several
 thousand cases.
 """
 
@@ -351,7 +351,7 @@ def random_interleaving(dsn: str, seed: int) -> tuple[list[tuple[int, str]], lis
         stage.close()
 
 
-@pytest.mark.fuzz
+@pytest.mark.fuzz(5)
 @pytest.mark.parametrize("seed", _SEEDS)
 def test_random_interleaving_matches_postgresql(boreal: Server, oracle: Oracle, seed: int) -> None:
     steps, expected = random_interleaving(oracle.dsn, seed)

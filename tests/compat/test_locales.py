@@ -1,8 +1,8 @@
 """A new cluster has the locale en_US.UTF-8, and keeps the locale that it began with.
 
 Method: the wheel's PostgreSQL has no linguistic locale, so `make test` compares with results that follow from the
-Unicode Collation Algorithm: letters decide first, then accents, then case. The soak runs the scripts in icu/ and
-100,000 random strings on a PostgreSQL with ICU too.
+Unicode Collation Algorithm: letters decide first, then accents, then case. `make release-check` runs the scripts in
+icu/ and 100,000 random strings on a PostgreSQL with ICU too.
 """
 
 from __future__ import annotations

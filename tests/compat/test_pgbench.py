@@ -2,7 +2,7 @@
 
 Goal: no failures other than exhausted retries, and Σ abalance = Σ tbalance = Σ bbalance = Σ delta after the default
 script. Method: PostgreSQL 16's pgbench with 1 to 64 clients and `--max-tries=20`. `make test` does short runs; `make
-soak` uses scale 10.
+fuzz` uses scale 10.
 """
 
 from __future__ import annotations

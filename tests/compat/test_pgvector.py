@@ -1,8 +1,9 @@
 """The pgvector extension gives the results of pgvector.
 
 The expected values were computed by pgvector 0.7.4. The oracle has pgvector too, but its build needs CPU instructions
-that some machines lack, and it crashes the server there. So no test may load it into the shared oracle. The soak checks
-the expected values on another PostgreSQL, if ICU_POSTGRESQL names one with pgvector, such as conda-forge's.
+that some machines lack, and it crashes the server there. So no test may load it into the shared oracle. `make
+release-check` checks the expected values on another PostgreSQL, if ICU_POSTGRESQL names one with pgvector, such as
+conda-forge's.
 """
 
 from __future__ import annotations

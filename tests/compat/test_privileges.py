@@ -1,7 +1,7 @@
 """Privileges: Boreal denies exactly what PostgreSQL denies, with the same error messages.
 
 Method: a matrix of statements × privileges × roles (`tests.compat.privilege_matrix`). `make test` runs a few thousand
-cells, and TEST_SOAK=1 runs all 13,000. A test fails if a statement type is missing from the matrix, so that a new
+cells, and `make fuzz` runs all 13,000. A test fails if a statement type is missing from the matrix, so that a new
 statement cannot skip its privilege check unnoticed.
 """
 

@@ -1,7 +1,7 @@
 """Goal: the noisy-neighbor benchmark measures what it claims, and its expected results match PostgreSQL's.
 
-Method: test its components separately against a real node. With TEST_SOAK=1, also check all expected results against
-PostgreSQL and do a short run.
+Method: test its components separately against a real node. In `make release-check`, also check all expected results
+against PostgreSQL and do a short run.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Goal: the multi-region benchmarks run, perform their checks and print their results. Speed is not tested.
 
-Method: test the helpers directly. With TEST_SOAK=1, also run each benchmark briefly, including the comparison with
-PostgreSQL standbys.
+Method: test the helpers directly. In `make release-check`, also run each benchmark briefly, including the comparison
+with PostgreSQL standbys.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Goal: the benchmark page shows exactly the saved results, and reports unfavorable results as such.
 
 Method: compare the committed page with the rendering of the committed JSON, and render results whose ratios are easy
-to compute by hand. With TEST_SOAK=1, also run the whole tool on tiny data sets.
+to compute by hand. In `make release-check`, also run the whole tool on tiny data sets.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Goal: the benchmarks that compare Boreal with PostgreSQL run and print their results. Speed is not tested.
 
-Method: with TEST_SOAK=1, run each script on a small data set and check its output.
+Method: with `make release-check`, run each script on a small data set and check its output.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """AWS's clients for Aurora DSQL run unmodified, with verified tokens and certificates.
 
 All of them run against a node with the profile dsql-strict. They also run against a cluster of `boreal serve`, which
-has the profile dsql. These tests are part of `make soak` because they install the clients first.
+has the profile dsql. These tests are part of `make release-check` because they install the clients first.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Every product in `PRODUCTS` runs unmodified against its own node.
 
-These tests are part of `make soak` because they install the products first.
+These tests are part of `make release-check` because they install the products first.
 """
 
 from __future__ import annotations

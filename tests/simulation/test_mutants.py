@@ -3,7 +3,7 @@
 Goal: each defect is detected within its seed limit.
 
 Method: run seeds until a check fails, and print how many were needed (`pytest -rP`, or `python -m tests.simulation
---mutants`). Mutants that need many seeds run only in the soak test.
+--mutants`). Mutants that need many seeds run only in `make release-check`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SLOW = {
     "ignore_window",
     "lead_is_lease",
 }
-"""Mutants that are within `QUICK_SEEDS_MAX` but take so long that they run only in the soak test."""
+"""Mutants that are within `QUICK_SEEDS_MAX` but are slow, and run only in `make release-check`."""
 
 
 @pytest.mark.timeout(3600)

@@ -71,7 +71,6 @@ def _run(seeds: range) -> Counter[str]:
     return counts
 
 
-@pytest.mark.fuzz
 @pytest.mark.timeout(600)
 def test_a_few_seeds() -> None:
     counts = _run(range(70, 71))
@@ -95,7 +94,6 @@ def test_a_switch_of_the_feed_changes_what_is_sent(
     assert any(result.counts.get(what) for what in present), result.counts
 
 
-@pytest.mark.fuzz
 @pytest.mark.release
 @pytest.mark.timeout(SLICE * 120)
 def test_the_seeds_cover_every_fault() -> None:

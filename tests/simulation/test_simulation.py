@@ -119,7 +119,7 @@ def test_row_locks_of_a_region_survive_faults(first: int) -> None:
 def test_many_sequence_values() -> None:
     """Three nodes under faults allocate sequence values with no duplicates and no 40001 errors.
 
-    `Allocations` reports both problems. The test fetches 100,000 values in a soak run, and 10,000 otherwise.
+    `Allocations` reports both problems. The test fetches 100,000 values in `make fuzz`, and 10,000 otherwise.
     """
     wanted = 100_000 if FUZZ else 10_000
     drawn, seed = 0, SEED

@@ -165,7 +165,7 @@ class History:
             assert found == sorted([pair for pair in rows.items() if low <= pair[0] < high], reverse=reverse)
 
 
-@pytest.mark.fuzz
+@pytest.mark.fuzz(3)
 @pytest.mark.parametrize("seed", seeds(range(4)))
 def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for module, name, value in TINY:

@@ -1,8 +1,8 @@
 """Tests that the event loop that serves all sessions never builds a large value, while other processes may.
 
 Method: call functions that can build a large value from small arguments, with the size guard on and off. The result
-sizes follow from the arguments, and the limit is `VALUE_BYTES_MAX`. With TEST_SOAK=1, every function is called with
-arguments that could make its result grow, to find new functions that lack a size check.
+sizes follow from the arguments, and the limit is `VALUE_BYTES_MAX`. In `make release-check`, every function is called
+with arguments that could make its result grow, to find new functions that lack a size check.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Tests that a statement's transaction and scans stay intact if it is preempted or offloaded at any watchdog tick.
 
 Method: a node whose watchdog interrupts the running statement at every tick executes a few hundred rounds of statements
-with known results. The ticks fall at random points, so a bug shows in most runs but not in all. The soak run has twenty
+with known results. The ticks fall at random points, so a bug shows in most runs but not in all. `make fuzz` has twenty
 times as many rounds.
 """
 

@@ -3,8 +3,8 @@
 Goal: other sessions are served while one statement runs long. That statement ends immediately when it is canceled. Its
 results, writes, sequence values and setting changes are the same as without offloading.
 
-Method: a real process offloads statements (a) when they turn out to be expensive, or (b) always, in the soak run only.
-Expected values are computed here or follow from the SQL.
+Method: a real process offloads statements (a) when they turn out to be expensive, or (b) always, in `make
+release-check` only. Expected values are computed here or follow from the SQL.
 
 `HEAVY` is a regular expression whose back reference makes it backtrack 1.6^n times. Matching it is a single call into
 C, which only `kill -9` can interrupt.

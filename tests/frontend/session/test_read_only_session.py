@@ -4,8 +4,9 @@ Goal: nothing that a superuser sends in such a session has an effect, and ordina
 
 Method: each attempt runs as a simple query, through the extended protocol, and inside a transaction block. Afterwards
 another session compares the journal position, the locks and its own state with what they were before. The attempts come
-from public reports about MCP servers that filter SQL text, and from the table of functions. Soak runs repeat them with
-every eligible statement in a forked worker. Plain READ ONLY transactions are compared with PostgreSQL.
+from public reports about MCP servers that filter SQL text, and from the table of functions. `make release-check`
+repeats them with every eligible statement in a forked worker. Plain READ ONLY transactions are compared with
+PostgreSQL.
 """
 
 from __future__ import annotations

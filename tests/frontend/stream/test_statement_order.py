@@ -124,7 +124,7 @@ TABLES = {
 }
 
 
-@pytest.mark.fuzz
+@pytest.mark.fuzz(3)
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("kind", TABLES)
 def test_all_short_sequences_of_writes(ours: Connection, theirs: Connection, kind: str) -> None:

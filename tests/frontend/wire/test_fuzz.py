@@ -3,7 +3,7 @@
 Goal: no client input crashes the server, leaks a connection or disturbs another session.
 
 Method: clients send garbage at startup, correctly framed messages with invalid bodies, and random bytes. A fixed seed
-makes runs repeatable; TEST_SOAK=1 runs many more rounds.
+makes runs repeatable; `make fuzz` runs many more rounds.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Goal: no acknowledged transaction is lost or applied twice, no rejected one is applied, no strong read is stale, and all
 event logs are equal at the end.
 
-Method: loopback replicas with simulated disks under a seeded sequence of faults. `TEST_SOAK` runs more seeds.
+Method: loopback replicas with simulated disks under a seeded sequence of faults. `make fuzz` runs more seeds.
 """
 
 from __future__ import annotations

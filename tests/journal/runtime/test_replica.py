@@ -623,7 +623,7 @@ def test_a_minority_does_not_commit() -> None:
 
 @pytest.mark.fuzz
 def test_chaos_among_three_voters_loses_nothing() -> None:
-    """Commit while replicas lose power and restart, one at a time. `TEST_SOAK` runs more rounds."""
+    """Commit while replicas lose power and restart, one at a time. `make fuzz` runs more rounds."""
     rounds = 60 if FUZZ else 5
 
     async def work(cluster: Cluster) -> None:

@@ -1,7 +1,7 @@
 """OpenTofu manages clusters with AWS's unmodified provider.
 
-This test is part of `make soak`, because it installs both from conda-forge (1 GB) and the provider waits a minute after
-each deletion.
+This test is part of `make release-check`, because it installs both from conda-forge (1 GB) and the provider waits a
+minute after each deletion.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Clients reach the right cluster or get a clear error, and sleep, crashes and kills lose neither clients nor work.
 
 Method: real clients and raw sockets against one `boreal serve` whose clusters sleep after 10 ms. The runs of
-`loadtest.service` are repeated at a small size, and at full size in the soak.
+`loadtest.service` are repeated at a small size, and at full size in `make release-check`.
 """
 
 from __future__ import annotations

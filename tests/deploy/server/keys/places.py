@@ -1,4 +1,4 @@
-"""File systems and key management services for the soak tests of encryption at rest."""
+"""File systems and key management services for the tests of encryption at rest."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Soak tests of large transactions: the latency they cause for other sessions, and crash recovery.
+"""Tests of large transactions: the latency they cause for other sessions, and crash recovery.
 
 Method: one client repeatedly updates a row while another runs COPY, CREATE INDEX, UPDATE and DELETE on half a million
 rows. Its latency is measured as the CPU time of the node's main thread, which other load on the machine hardly affects.

@@ -2,7 +2,7 @@
 
 Method: every type parses a list of hostile strings (thousands of digits, values at and beyond each range limit, huge
 exponents, infinities, other types' values) and invalid binary input. Every function is then called with a sample of the
-values that parsed. A normal run takes a few seconds and uses a fixed seed; TEST_SOAK=1 makes 100 times as many calls
+values that parsed. A normal run takes a few seconds and uses a fixed seed; `make fuzz` makes 100 times as many calls
 per function.
 """
 
