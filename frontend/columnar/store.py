@@ -4,8 +4,7 @@
     applied events ──observer───────▶ ├─ a table's backlog ──▶ socket ──▶ DuckDB process
     staged rows of a large event ───▶ ┘        a query is sent after the backlogs of its tables
 
-The process has nothing that the node cannot send again, so the answer to any trouble is to drop a table or to kill the
-process. While no table has columns there is no process, observer or task.
+A query without an answer continues in the row engine. `CacheProcess` starts and stops the process.
 """
 
 from __future__ import annotations
@@ -14,18 +13,17 @@ import asyncio
 import logging
 import math
 from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import cached_property
 from importlib.util import find_spec
-from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.columnar import messages
 from frontend.columnar.formats import TableUse, format_of, is_narrow
 from frontend.columnar.messages import Answer, ColumnFormat, Version, version_bytes
-from frontend.offload.channel import Channel
+from frontend.offload.cache_process import RESTART_SECONDS, CacheProcess
 from frontend.offload.child_process import ChildProcess
 from frontend.offload.tasks import until_done
 from journal.errors import CorruptData
@@ -58,10 +56,6 @@ CHANGES_MIN = 20_000
 """Old versions are removed after this many changes plus a quarter of the rows. Five times as many without a query, plus
 all the rows, cost more than loading the table again, so it is dropped."""
 IDLE_SECONDS_MAX = 3600.0
-RETRY_SECONDS = 600.0
-"""How long a table that did not fit is not loaded again."""
-RESTART_SECONDS = 60
-"""How long the process is not started again after it has died."""
 RENEWAL_FACTOR = 20
 """A table with a value that DuckDB cannot hold is kept for this many times as long as loading it takes."""
 SAVE_SECONDS = 600.0
@@ -122,7 +116,7 @@ class _Columns:
     sending: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
-class ColumnStore:
+class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
     """The columns of a node.
 
     Args:
@@ -135,9 +129,12 @@ class ColumnStore:
         outcomes: The number of queries that DuckDB has "answered", and that were "refused", for metrics.
     """
 
+    NAME, FALLBACK = "DuckDB", "queries use the row engine"
+
     def __init__(
         self, view: StorageView, bytes_max: int, oldest_snapshot: Callable[[], int], files: ColumnFiles | None
     ) -> None:
+        super().__init__(view)
         self.outcomes: Counter[str] = Counter()
         self.files = files
         self._view = view
@@ -146,21 +143,12 @@ class ColumnStore:
         self._tables: dict[bytes, _Columns] = {}  # by key prefix
         self._catalogs: object = None
         self._credits: dict[int, float] = {}  # seconds, by storage id
-        self._retry_at: dict[int, float] = {}  # by storage id, or 0 for all
-        self._numbers = count(1)
-        self._process: ChildProcess | None = None
-        self._killed: set[ChildProcess] = set()  # until they have ended
         self._asked: dict[int, tuple[asyncio.Future[Answer], Meter | None]] = {}
-        self._tasks: set[asyncio.Task[Any]] = set()
 
     @cached_property
     def is_installed(self) -> bool:
         """Check whether DuckDB can be imported, without importing it."""
         return find_spec("duckdb") is not None
-
-    def process_ids(self) -> list[int]:
-        """Return the ID of the process, if there is one."""
-        return [] if self._process is None else [self._process.pid]
 
     def was_used_within(self, seconds: float) -> bool:
         """Check whether a query has recently read or requested the columns of a table that is still kept."""
@@ -187,7 +175,7 @@ class ColumnStore:
         seconds = self.scan_seconds(scans) + (START_SECONDS if self._process is None else 0.0)
         for use in self.lacks(scans):
             formats, rows = self._formats_for(use), self._view.sizes.row_count(use.storage).rows
-            if formats is None or max(self._retry_at.get(each, 0.0) for each in (0, use.storage)) > monotonic():
+            if formats is None or self._is_postponed(use.storage):
                 return math.inf
             if rows * (32 + 4 * len(formats)) > self._bytes_max:
                 return math.inf
@@ -293,7 +281,7 @@ class ColumnStore:
         if table is not None and use.formats <= table.use.formats:
             return table
         formats = self._formats_for(use)
-        if formats is None or view.is_within_event or (self._process is None and not self._start()):
+        if formats is None or view.is_within_event or not self._start():
             return None
         saved = self._saved_for(use) if table is None else None
         if table is not None:
@@ -409,8 +397,7 @@ class ColumnStore:
             table.uncompacted_count += len(versions)
             table.unread_count += len(versions)
         self._send(messages.Change(table.use.storage, versions, is_load))
-        async with asyncio.timeout(SILENT_SECONDS_MAX):
-            await self._process.channel.drain()
+        await self._drain(SILENT_SECONDS_MAX)
 
     async def _maintain(self) -> None:
         """Send long backlogs, remove old versions and drop unused tables. Stop the process when it has no table."""
@@ -487,30 +474,12 @@ class ColumnStore:
 
     # ── the process ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _start(self) -> bool:
-        """Start the process and begin to observe events. Return False if that fails."""
+    def _create_process(self) -> ChildProcess:
         assert self.files is not None
-        try:
-            self.files.directory.mkdir(mode=0o700, exist_ok=True)
-            self._process = ChildProcess.spawn(
-                messages.NODE_CODEC, "frontend.columnar.process", self._bytes_max, str(self.files.directory)
-            )
-        except OSError as error:
-            self._lose(f"could not be started: {error}")
-            return False
-        self._view.observers = (*self._view.observers, self._applied)
-        self._spawn(self._receive(self._process.channel))
-        self._spawn(self._maintain())
-        return True
-
-    def _send(self, request: messages.Request) -> None:
-        if self._process is not None:
-            self._process.channel.send(request)
-
-    async def _receive(self, channel: Channel) -> None:
-        while (reply := (await channel.receive())[0]) is not None:
-            self._received(reply)
-        self._lose("has ended")
+        self.files.directory.mkdir(mode=0o700, exist_ok=True)
+        return ChildProcess.spawn(
+            messages.NODE_CODEC, "frontend.columnar.process", self._bytes_max, str(self.files.directory)
+        )
 
     def _received(self, reply: messages.Reply) -> None:
         if isinstance(reply, Answer):
@@ -521,50 +490,19 @@ class ColumnStore:
             return
         for table in [table for table in self._tables.values() if table.serial == reply.serial]:
             logger.info("the columns of the table with OID %d have been dropped: %s", table.use.oid, reply.reason)
-            now = monotonic()
-            self._retry_at = {storage: at for storage, at in self._retry_at.items() if at > now}
-            self._retry_at[table.use.storage] = now + RETRY_SECONDS
+            self._postpone(table.use.storage)
             self._drop(table)
             if self.files is not None and reply.reason != messages.EVICTED:
                 self.files.saved.pop(table.use.storage, None)  # It may be the cause.
 
-    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
-
-    def _lose(self, what: str) -> None:
-        logger.warning("the DuckDB process %s; queries use the row engine for %d seconds", what, RESTART_SECONDS)
-        self.shed()
-
     def shed(self) -> bool:
         """Stop the process and keep it from being started soon. Return whether there was one."""
-        had_process = self._process is not None
-        self._retry_at[0] = monotonic() + RESTART_SECONDS
-        self.stop()
-        return had_process
+        return self._stop_for(RESTART_SECONDS)
 
-    def stop(self) -> None:
-        """Kill the process and forget all columns. The queries that wait for it continue in the row engine."""
-        process, self._process = self._process, None
+    def _drop_all(self) -> None:
         for table in [*self._tables.values()]:
             self._drop(table)
-        self._view.observers = tuple(each for each in self._view.observers if each != self._applied)
         self._asked.clear()
-        for task in self._tasks:
-            task.cancel()
-        if process is not None:
-            self._killed.add(process)
-            process.kill(partial(self._killed.remove, process))
-
-    async def close(self) -> None:
-        """Stop the process, and wait until no task reads the storage view."""
-        process = self._process
-        self.stop()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        if process is not None:
-            process.has_exited(blocks=True)
 
 
 def _load_seconds(rows: int, formats: frozenset[ColumnFormat]) -> float:

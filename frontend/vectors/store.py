@@ -4,8 +4,7 @@
     applied events ──▶ the backlog ──┴─ an index's feeder ──▶ socket ──▶ Faiss process
                                          a search is sent after the changes up to its snapshot
 
-The process has nothing that the node cannot send again, so the answer to any trouble is to drop an index or to kill the
-process. A search without an answer compares all rows. While no index is loaded there is no process, observer or task.
+A search without an answer compares all rows. `CacheProcess` starts and stops the process.
 """
 
 from __future__ import annotations
@@ -14,14 +13,14 @@ import asyncio
 import logging
 import os
 from collections import defaultdict
-from collections.abc import AsyncIterator, Coroutine, Generator, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Generator, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from frontend.offload.cache_process import RETRY_SECONDS, CacheProcess
 from frontend.offload.child_process import ChildProcess
 from frontend.offload.tasks import until_done
 from frontend.sql.binder.types import Types
@@ -57,10 +56,6 @@ STAGED_BYTES = 2 << 20
 """What the scan of a large event's rows counts in a backlog. It keeps RocksDB from deleting files."""
 LARGE_KEYS_MAX = 20_000
 """If an event that arrives in parts has more rows of a table, the table is scanned again."""
-RETRY_SECONDS = 600.0
-"""How long an index that did not fit into memory, or whose expression took too long, is not loaded again."""
-RESTART_SECONDS = 60.0
-"""How long the process is not started again after it has died."""
 SILENT_SECONDS_MAX = 60.0
 EXPRESSION_SECONDS_MAX = 60.0
 """How long it may take to compile an index's expression, or to evaluate it for one row."""
@@ -148,7 +143,7 @@ def _add_writes(indexes: list[_Loaded], writes: list[_Write]) -> None:
             loaded.add(batch, size_bytes)
 
 
-class VectorStore:
+class VectorStore(CacheProcess[messages.Request, messages.Reply]):
     """The vector indexes of a node.
 
     Args:
@@ -158,28 +153,23 @@ class VectorStore:
         answered_count, refused_count: The searches that the process has answered, and those that it has not.
     """
 
+    NAME, FALLBACK = "Faiss", "vector searches compare all rows"
+    OBSERVES_FIRST = True  # because other observers resume sessions
+
     def __init__(self, view: StorageView, bytes_max: int) -> None:
+        # The storage view of a gateway has no tables, so it does not show their writes to its observers.
+        super().__init__(view.store if isinstance(view.store, RemoteStore) else view)
         self.answered_count = self.refused_count = 0
         self._view = view
-        # The storage view of a gateway has no tables, so it does not show their writes to its observers.
-        self._feed = view.store if isinstance(view.store, RemoteStore) else view
         self._bytes_max = bytes_max
         self._loaded: dict[int, _Loaded] = {}  # by the index's OID
         self._by_prefix: dict[bytes, list[_Loaded]] = {}  # by the key prefix of the table's rows
         # by the same prefix: the rows that the parts of an unfinished event have written, or None if not all are known
         self._large_keys: dict[bytes, set[bytes] | None] = {}
-        self._retry_at: dict[int, float] = {}  # by the index's OID, or 0 for all
         self._step_locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # by the OID of the indexes' owner
-        self._numbers = count(1)
-        self._process: ChildProcess | None = None
         self._answers: dict[int, asyncio.Future[messages.Found | None]] = {}  # by the search's number
         self._unanswered_count = 0
         self._heard_at = 0.0
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    def process_ids(self) -> list[int]:
-        """Return the ID of the process, if there is one."""
-        return [] if self._process is None else [self._process.pid]
 
     @property
     def size_bytes(self) -> int:
@@ -254,9 +244,7 @@ class VectorStore:
         if (found := self._definition(question.oid, *wanted)) is None or view.is_within_event:
             return None
         catalog, table, index = found
-        if max(self._retry_at.get(each, 0.0) for each in (0, index.oid)) > monotonic():
-            return None
-        if self._process is None and not self._start():
+        if self._is_postponed(index.oid) or not self._start():
             return None
         if loaded is not None:
             self._drop(loaded)
@@ -303,9 +291,9 @@ class VectorStore:
 
     def _suspend(self, loaded: _Loaded, reason: str) -> None:
         """Keep an index from being loaded again soon."""
-        oid, now = loaded.index.oid, monotonic()
+        oid = loaded.index.oid
         logger.warning("%s: searches do not use the index with OID %d for %d seconds", reason, oid, RETRY_SECONDS)
-        self._retry_at = {each: at for each, at in self._retry_at.items() if at > now} | {oid: now + RETRY_SECONDS}
+        self._postpone(oid)
 
     def _drop(self, loaded: _Loaded) -> None:
         if self._loaded.get(loaded.index.oid) is loaded:
@@ -412,9 +400,7 @@ class VectorStore:
             async with self._step(loaded):
                 versions = await waiting.call(self._first_versions, loaded, writes)
             self._send(messages.Change(loaded.serial, versions))
-            assert self._process is not None
-            async with asyncio.timeout(SILENT_SECONDS_MAX):
-                await self._process.channel.drain()
+            await self._drain(SILENT_SECONDS_MAX)
             writes = writes[len(versions) :]
 
     def _first_versions(self, loaded: _Loaded, writes: list[_Write]) -> list[messages.Version]:
@@ -451,34 +437,14 @@ class VectorStore:
 
     # ── the process ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _start(self) -> bool:
-        """Start the process and begin to observe events. Return False if that fails."""
-        try:
-            self._process = ChildProcess.spawn(
-                messages.NODE_CODEC, "frontend.vectors.process", self._bytes_max, environment=os.environ | _ONE_THREAD
-            )
-        except OSError as error:
-            self._lose(f"could not be started: {error}")
-            return False
-        self._feed.observers = (self._applied, *self._feed.observers)  # first, because others resume sessions
-        self._process.channel.watch(self._receive)
-        self._spawn(self._maintain())
-        return True
+    def _create_process(self) -> ChildProcess:
+        return ChildProcess.spawn(
+            messages.NODE_CODEC, "frontend.vectors.process", self._bytes_max, environment=os.environ | _ONE_THREAD
+        )
 
-    def _send(self, request: messages.Request) -> None:
-        if self._process is not None:
-            self._process.channel.send(request)
-
-    def _receive(self) -> None:
-        assert self._process is not None
-        with suppress(BlockingIOError):  # The rest of the message is still to come.
-            self._received(self._process.channel.read()[0])
-
-    def _received(self, reply: messages.Reply | None) -> None:
+    def _received(self, reply: messages.Reply) -> None:
         self._heard_at = monotonic()
-        if reply is None:
-            self._lose("has ended")
-        elif isinstance(reply, messages.Found):
+        if isinstance(reply, messages.Found):
             self._unanswered_count -= 1
             self._answer(reply.number, reply)
         elif (loaded := next((each for each in self._loaded.values() if each.serial == reply.serial), None)) is None:
@@ -490,27 +456,11 @@ class VectorStore:
             if reply.lacks_memory:
                 self._suspend(loaded, "vector_index_bytes_max is too small")
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
-
-    def _lose(self, what: str) -> None:
-        logger.warning("the Faiss process %s; vector searches compare all rows for %d seconds", what, RESTART_SECONDS)
-        self._retry_at[0] = monotonic() + RESTART_SECONDS
-        self.stop()
-
     def shed(self) -> bool:
         """Stop the process and keep it from being started soon. Return whether there was one."""
-        if had_process := self._process is not None:
-            self._retry_at[0] = monotonic() + RETRY_SECONDS
-            self.stop()
-        return had_process
+        return self._process is not None and self._stop_for(RETRY_SECONDS)
 
-    def stop(self) -> None:
-        """Kill the process and forget all vectors. The searches that wait for it compare all rows."""
-        process, self._process = self._process, None
+    def _drop_all(self) -> None:
         for loaded in [*self._loaded.values()]:
             self._drop(loaded)
         for number in [*self._answers]:
@@ -518,14 +468,3 @@ class VectorStore:
         self._unanswered_count = 0
         self._step_locks.clear()
         self._large_keys.clear()
-        self._feed.observers = tuple(each for each in self._feed.observers if each != self._applied)
-        for task in self._tasks:
-            task.cancel()
-        if process is not None:
-            process.kill(partial(logger.debug, "the Faiss process has been stopped"))
-
-    async def close(self) -> None:
-        """Stop the process, and wait until no task reads the storage view."""
-        self.stop()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
