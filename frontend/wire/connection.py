@@ -631,31 +631,8 @@ class PostgresConnection(asyncio.Protocol):
                         self._command = EXTENDED
                         session.bind(*messages.parse_bind(data[start:end]))
                         continue
-                    elif kind == _E:
-                        self._command = EXTENDED
-                        session.execute(*messages.parse_execute(data[start:end]), data.startswith(_SYNC, end))
+                    elif self._dispatch_other(session, kind, data, start, end):
                         continue
-                    elif kind == _S:
-                        self._command = SYNC
-                        messages.parse_empty(data[start:end])
-                        session.sync()
-                        if not self._blocked:
-                            output.append(_READY[session.transaction_status])
-                            continue
-                    elif kind == _D:
-                        self._command = EXTENDED
-                        target, name = messages.parse_target(data[start:end], "DESCRIBE")
-                        if target == "S":
-                            session.describe_statement(name)
-                        else:
-                            session.describe_portal(name)
-                        continue
-                    elif kind == _P:
-                        self._command = EXTENDED
-                        session.parse(*messages.parse_parse(data[start:end]))
-                        continue
-                    else:
-                        self._dispatch_rare(kind, data[start:end])
                 except (Exception, Interrupted) as error:
                     self._fail(error)
                 self._complete_if_done()
@@ -670,6 +647,33 @@ class PostgresConnection(asyncio.Protocol):
             else:
                 self._position = position
                 self._buffered = size - position
+
+    def _dispatch_other(self, session: Session, kind: int, data: bytes, start: int, end: int) -> bool:
+        """Handle a message other than Query and Bind. Return False if its command may still have to be completed."""
+        if kind == _E:
+            self._command = EXTENDED
+            session.execute(*messages.parse_execute(data[start:end]), data.startswith(_SYNC, end))
+        elif kind == _S:
+            self._command = SYNC
+            messages.parse_empty(data[start:end])
+            session.sync()
+            if self._blocked:
+                return False
+            self._output.append(_READY[session.transaction_status])
+        elif kind == _D:
+            self._command = EXTENDED
+            target, name = messages.parse_target(data[start:end], "DESCRIBE")
+            if target == "S":
+                session.describe_statement(name)
+            else:
+                session.describe_portal(name)
+        elif kind == _P:
+            self._command = EXTENDED
+            session.parse(*messages.parse_parse(data[start:end]))
+        else:
+            self._dispatch_rare(kind, data[start:end])
+            return False
+        return True
 
     def _wait_for_barrier(self, kind: int, body: bytes) -> bool:
         """Request a read barrier if the message needs one, and return whether the message must wait.

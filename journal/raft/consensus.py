@@ -137,6 +137,23 @@ pysyncobj.syncobj.createJournal = _create_journal
 pysyncobj.syncobj.PIPE_NOTIFIER_ENABLED = False
 
 
+def _library_configuration(log: RaftLog, timing: Timing, entry_bytes_max: int) -> SyncObjConf:
+    return SyncObjConf(
+        autoTick=False,
+        appendEntriesUseBatch=False,
+        appendEntriesPeriod=timing.heartbeat,
+        raftMinTimeout=timing.election_min,
+        raftMaxTimeout=timing.election_max,
+        # A leader with no response from a majority for this long may have been replaced, so it steps down.
+        leaderFallbackTimeout=timing.election_min + timing.heartbeat,
+        connectionTimeout=timing.election_max,
+        appendEntriesBatchSizeBytes=max(4 << 20, 2 * entry_bytes_max),
+        dynamicMembershipChange=False,
+        journalFile=log,
+        fullDumpFile=None,
+    )
+
+
 class _NothingToPoll:
     """A no-op replacement for pysyncobj's poller."""
 
@@ -228,20 +245,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.matched_in_term = 0
         """On a follower: the last index known to match the leader's log whose entry is from the current term."""
         pysyncobj.syncobj.monotonicTime = environment.clock.monotonic
-        configuration = SyncObjConf(
-            autoTick=False,
-            appendEntriesUseBatch=False,
-            appendEntriesPeriod=timing.heartbeat,
-            raftMinTimeout=timing.election_min,
-            raftMaxTimeout=timing.election_max,
-            # A leader with no response from a majority for this long may have been replaced, so it steps down.
-            leaderFallbackTimeout=timing.election_min + timing.heartbeat,
-            connectionTimeout=timing.election_max,
-            appendEntriesBatchSizeBytes=max(4 << 20, 2 * entry_bytes_max),
-            dynamicMembershipChange=False,
-            journalFile=log,
-            fullDumpFile=None,
-        )
+        configuration = _library_configuration(log, timing, entry_bytes_max)
         self.replication = Replication(
             environment.clock,
             log,

@@ -146,6 +146,13 @@ def bind_any_call(
         from frontend.sql.binder.aggregates import bind_aggregate
 
         return bind_aggregate(query, node, proc, converted, result)
+    return _function_call(binding, node, proc, converted, result)
+
+
+def _function_call(
+    binding: StatementBinding, node: ast.FunctionCall, proc: Proc, converted: Sequence[logical.Expression], result: int
+) -> logical.Expression:
+    """Return the call of a resolved function that is neither an aggregate nor a window function."""
     columns = output_columns(binding, proc, [item.type for item in converted])
     if proc.returns_set:
         return logical.SetReturningCall(
@@ -157,10 +164,10 @@ def bind_any_call(
             strict=proc.is_strict,
             volatile=proc.volatility,  # type: ignore[arg-type]
             columns=columns,
-            position=position,
+            position=node.position,
         )
     bound = call(
-        binding, proc, result, converted, variadic=node.variadic and proc.variadic == oids.ANY, position=position
+        binding, proc, result, converted, variadic=node.variadic and proc.variadic == oids.ANY, position=node.position
     )
     return replace(bound, columns=columns) if columns else bound
 

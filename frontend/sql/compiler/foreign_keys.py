@@ -280,10 +280,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
         if not place % CHUNK:
             yield EMPTY
         if isinstance(work, Event):
-            constraint = work.constraint
-            if constraint and constraint.deferrable and is_deferred(constraint, state.constraints_deferred):
-                if context.is_restricted:
-                    raise restricted("fire deferred trigger")
+            if work.constraint and _defers_trigger(state, work.constraint):
                 defer(work)
             else:
                 work.fire(state)
@@ -338,6 +335,14 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
                     parents.check(transaction, context, check)
+
+
+def _defers_trigger(state: ExecutionState, constraint: Constraint) -> bool:
+    """Check whether a constraint trigger fires at COMMIT. Raise 42501 if so, in a security-restricted operation."""
+    defers = constraint.deferrable and is_deferred(constraint, state.constraints_deferred)
+    if defers and state.context.is_restricted:
+        raise restricted("fire deferred trigger")
+    return defers
 
 
 def _current_child(catalog: Catalog, parent: Table, constraint: Constraint) -> Table | None:
