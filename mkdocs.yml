@@ -30,7 +30,7 @@ nav:
       - docs/guides/isolation.md
       - docs/guides/fleet.md
       - docs/guides/deploy.md
-      - docs/guides/workers.md
+      - docs/guides/processes.md
       - docs/guides/scale-out.md
       - docs/guides/secure.md
       - docs/guides/encryption.md

@@ -204,8 +204,8 @@ class Switches:
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
         password_cache: a password that is sent in cleartext is hashed only once. It was correct, and the role's name
             and stored verifier are the same.
-        shared_position: a worker process reads without a read barrier. The node is a single node, and the worker has
-            reached the journal position that the main process keeps in shared memory.
+        shared_position: a local gateway reads without a read barrier. The node is a single node, and the local gateway
+            has reached the journal position that the main process keeps in shared memory.
     """
 
     # Planner rewrites

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import sys
 
-from deploy.server.node.worker_supervisor import WorkerProcesses
+from deploy.server.node.local_gateway_supervisor import LocalGateways
 from deploy.tools.cli.main import main
 
 if __name__ == "__main__":
-    WorkerProcesses._own_load = lambda self: sys.maxsize  # type: ignore[method-assign]
+    LocalGateways._own_load = lambda self: sys.maxsize  # type: ignore[method-assign]
     main()

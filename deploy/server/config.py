@@ -91,8 +91,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
         roles: Roles of the node. All three make a full node, and `storage` with `frontend` a non-voting follower.
             `journal` alone makes a witness if `members` says so, and otherwise a member without tables. `storage` alone
             makes a storage node, and `frontend` alone a stateless gateway; these two are not members.
-        workers: Number of processes that serve PostgreSQL clients, including the main one (see docs/guides/workers.md).
-            More than 1 requires Linux and the role `frontend`.
+        processes: Number of processes that serve PostgreSQL clients, including the main one (see
+            docs/guides/processes.md). More than 1 requires Linux and the role `frontend`.
         without_tables: Makes a node that has only the `journal` role and is not listed in `members` a member without
             tables, which may lead. Otherwise such a node is a witness.
         members: The founding members, including this node if it is one. The list must be the same on every node. Empty
@@ -117,7 +117,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     locale: str = ""
     commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
     roles: tuple[Role, ...] = ("journal", "storage", "frontend")
-    workers: Annotated[int, Meta(ge=1, le=64)] = 1
+    processes: Annotated[int, Meta(ge=1, le=64)] = 1
     without_tables: bool = False
     members: Annotated[tuple[MemberSetting, ...], Meta(max_length=MEMBERS_MAX)] = ()
     joining: bool = False
@@ -172,8 +172,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
     @property
     def is_alone(self) -> bool:
-        """Check whether no other process shares the journal: the node is a single node without workers."""
-        return not self.members and self.workers == 1
+        """Check whether no other process shares the journal: the node is a single node with one process."""
+        return not self.members and self.processes == 1
 
     @property
     def joins(self) -> bool:
@@ -395,27 +395,27 @@ class LimitSettings(msgspec.Struct, frozen=True):
             large transaction is written to disk before it commits, on this node and in the journals of all members.
         transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
         temporary_bytes_max: Maximum total memory for the temporary tables of all sessions.
-        connections_max: Maximum number of concurrent client connections, of all `workers` together. It is lowered if
+        connections_max: Maximum number of concurrent client connections, of all `processes` together. It is lowered if
             the file descriptor limit is too small (see docs/guides/deploy.md). Corresponds to PostgreSQL's
             max_connections.
         superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
         authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
             authentication_timeout.
         memory_bytes: Maximum memory of the node with its forked workers, at least 256 MiB. 0 means 80 % of the host's
-            memory or of the control group's limit. Below 2 GiB, the defaults of `cache_bytes`, `copy_bytes_max`,
-            `temporary_bytes_max` and `transaction_memory_bytes` shrink in proportion. At the limit, the largest
-            statements and sessions fail with 53200 (see docs/guides/monitor.md). Each of the `workers` has an equal
-            share.
-        cache_bytes: Memory for caching recently read file blocks, rows and columns, in each of the `workers`.
+            memory or of the control group's limit. Below 2 GiB, the defaults of `cache_bytes`,
+            `forked_worker_bytes_max`, `temporary_bytes_max` and `transaction_memory_bytes` shrink in proportion. At the
+            limit, the largest statements and sessions fail with 53200 (see docs/guides/monitor.md). Each of the
+            `processes` has an equal share.
+        cache_bytes: Memory for caching recently read file blocks, rows and columns, in each of the `processes`.
         analytics_bytes_max: Maximum memory for the columns and queries of the DuckDB process, which is started for the
             first analytical query (see docs/guides/analytics.md). 0 means a quarter of `memory_bytes`.
-        vector_index_bytes_max: Maximum memory for the `hnsw` and `ivfflat` indexes, in each of the `workers`. An index
-            that does not fit is not used (see docs/guides/vectors.md). 0 means a quarter of `memory_bytes`.
-        copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
+        vector_index_bytes_max: Maximum memory for the `hnsw` and `ivfflat` indexes, in each of the `processes`. An
+            index that does not fit is not used (see docs/guides/vectors.md). 0 means a quarter of `memory_bytes`.
+        forked_workers_max: Maximum number of forked workers, each of which runs one long or expensive statement on its
             own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
             the main process, where one that does not yield blocks the others.
-        copy_bytes_max: Maximum memory for a statement in a forked worker, not counting memory shared with the main
-            process.
+        forked_worker_bytes_max: Maximum memory for a statement in a forked worker, not counting memory shared with the
+            main process.
     """
 
     conflict_window_seconds: Positive = 300
@@ -429,8 +429,8 @@ class LimitSettings(msgspec.Struct, frozen=True):
     cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
     analytics_bytes_max: Annotated[int, Meta(ge=0, le=1 << 50)] = 0
     vector_index_bytes_max: Annotated[int, Meta(ge=0, le=1 << 50)] = 0
-    copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
-    copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
+    forked_workers_max: Annotated[int, Meta(ge=0, le=1000)] = 8
+    forked_worker_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
 
 
 class ExecutionSettings(msgspec.Struct, frozen=True):
@@ -574,6 +574,13 @@ FlatConfig = msgspec.defstruct(
     forbid_unknown_fields=True,
 )
 """The settings as files, environment variables and flags name them, which is without sections."""
+ALIASES = {"workers": "processes", "copies_max": "forked_workers_max", "copy_bytes_max": "forked_worker_bytes_max"}
+"""Undocumented names of node settings, which existing configuration files have."""
+
+
+def resolve_aliases(values: Mapping[str, Any], aliases: Mapping[str, str] = ALIASES) -> dict[str, Any]:
+    """Return settings under their documented names. If both names are given, the documented one takes precedence."""
+    return {aliases.get(key, key): value for key, value in values.items() if aliases.get(key) not in values}
 
 
 def load(
@@ -605,19 +612,18 @@ def load_settings(
 ) -> Settings:
     """Merge the three sources, as `load` does, into an instance of `model`. Raise ConfigError for an invalid one."""
     values: dict[str, Any] = {}
+    aliases = ALIASES if model is FlatConfig else {}
     if file is not None:
         try:
-            values.update(tomllib.loads(file.read_text("utf-8")))
+            values.update(resolve_aliases(tomllib.loads(file.read_text("utf-8")), aliases))
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
         _check(model, values, f"configuration file {file}")
-    for name, text in environment.items():
-        if not name.startswith("BOREAL_"):
-            continue
-        key = name.removeprefix("BOREAL_").lower()
+    variables = {name.removeprefix("BOREAL_").lower(): name for name in environment if name.startswith("BOREAL_")}
+    for key, name in resolve_aliases(variables, aliases).items():
         source = f"environment variable {name}"
-        values[key] = _check(model, {key: _from_text(key, text, source)}, source, strict=False)[key]
-    values.update({key: value for key, value in flags.items() if value is not None})
+        values[key] = _check(model, {key: _from_text(key, environment[name], source)}, source, strict=False)[key]
+    values.update(resolve_aliases({key: value for key, value in flags.items() if value is not None}, aliases))
     return msgspec.convert(_check(model, values, flags_source), model)
 
 
@@ -729,10 +735,10 @@ def _check_together(config: Config) -> None:
         )
     if node.without_tables and node.kind != "member without tables":
         raise ConfigError(f"without_tables: {node.name} is a {node.kind} according to roles and members")
-    if node.workers > 1 and not node.runs_sql:
-        raise ConfigError(f"workers: a {node.kind} serves no SQL clients, and so has one process")
-    if node.workers > 1 and not system.IS_LINUX:
-        raise ConfigError("workers: more than one process is available only on Linux")
+    if node.processes > 1 and not node.runs_sql:
+        raise ConfigError(f"processes: a {node.kind} serves no SQL clients, and so has one process")
+    if node.processes > 1 and not system.IS_LINUX:
+        raise ConfigError("processes: more than one process is available only on Linux")
     if not node.members:
         _check_alone(node)
         return

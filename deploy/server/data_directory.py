@@ -30,8 +30,8 @@ RESTORING_NAME = "restoring"
 ASIDE_NAME = "old"
 """Earlier releases kept replaced data in DIRECTORY.old or, if the directory is a mount point, in DIRECTORY/old."""
 
-WORKERS_NAME = "workers"
-"""The subdirectory with the sockets and temporary files of worker processes. Each start and stop deletes it."""
+LOCAL_GATEWAYS_NAME = "workers"
+"""The subdirectory with the sockets and temporary files of local gateways. Each start and stop deletes it."""
 
 DEMO_PREFIX = "boreal-demo-"
 """Begins the name of the temporary data directory of `boreal demo`."""

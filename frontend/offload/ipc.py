@@ -44,4 +44,6 @@ def rebuild_error(described: Described) -> Exception:
 
 def out_of_memory() -> SqlError:
     """Return PostgreSQL's 53200 error, for a worker that exceeded its memory limit."""
-    return SqlError("53200", "out of memory", detail="The statement has used the memory that copy_bytes_max allows.")
+    return SqlError(
+        "53200", "out of memory", detail="The statement has used the memory that forked_worker_bytes_max allows."
+    )

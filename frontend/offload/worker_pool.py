@@ -1,14 +1,15 @@
 """The node's side of offloading: forking a bounded number of workers, relaying their messages, and ending them.
 
 A fork blocks all sessions for 3 to 20 ms, and slows the node for as long again. Forks are therefore limited to
-1/`FORK_SHARE` of the time and happen in order of arrival, and at most `copies_max` workers run concurrently. A
+1/`FORK_SHARE` of the time and happen in order of arrival, and at most `forked_workers_max` workers run concurrently. A
 statement that cannot get a worker continues in time slices in the node, or waits if it must not run there. Only a
-statement that exceeds its time slice and is not a task that could wait is forked immediately. Above `copies_max`, its
-worker is stopped until a slot is free; above `OVERCOMMIT_FACTOR` times that number, the statement fails.
+statement that exceeds its time slice and is not a task that could wait is forked immediately. Above
+`forked_workers_max`, its worker is stopped until a slot is free; above `OVERCOMMIT_FACTOR` times that number, the
+statement fails.
 
-**No role takes all workers.** Both limits also apply to each login role, with a quarter of `copies_max` (at least one
-worker) reserved for the other roles. A statement whose role has used its share does not block those behind it in the
-queue.
+**No role takes all workers.** Both limits also apply to each login role, with a quarter of `forked_workers_max` (at
+least one worker) reserved for the other roles. A statement whose role has used its share does not block those behind it
+in the queue.
 
 **Hung workers.** A RocksDB thread may hold a mutex during the fork, and no thread in the worker would ever release it.
 Reads take no such mutex unless RocksDB changed its state during the fork (`storage.fork_pin`). Each worker therefore
@@ -82,7 +83,7 @@ class WorkerPool:
     """The forked workers of this node.
 
     Args:
-        copies_max: The number of workers that may run concurrently. 0 disables offloading.
+        forked_workers_max: The number of workers that may run concurrently. 0 disables offloading.
         bytes_max: The memory that a worker may allocate in addition to what it shares with the node.
         always: Offload every eligible statement immediately. Used to test offloading.
         transaction_ids: The node's ID allocator, from which workers receive blocks of IDs.
@@ -95,21 +96,21 @@ class WorkerPool:
 
     def __init__(
         self,
-        copies_max: int = 0,
+        forked_workers_max: int = 0,
         bytes_max: int = 1 << 30,
         *,
         always: bool = False,
         transaction_ids: TransactionIds | None = None,
     ) -> None:
-        self.enabled = copies_max > 0
+        self.enabled = forked_workers_max > 0
         self.always = always
         self.worker_side: WorkerSide | None = None
         self.running: set[Worker] = set()
         self.made = 0
         self.hung = 0
         self.transaction_ids = transaction_ids
-        self._workers_max = copies_max
-        self._share = max(copies_max - max(copies_max // 4, 1), 1)  # Worker limit per role
+        self._workers_max = forked_workers_max
+        self._share = max(forked_workers_max - max(forked_workers_max // 4, 1), 1)  # Worker limit per role
         self._bytes_max = bytes_max
         self._next_at = 0.0
         self._stopped: deque[Worker] = deque()
@@ -213,7 +214,7 @@ class WorkerPool:
             raise SqlError(
                 "53000",
                 "too many long-running or expensive statements",
-                hint="Try again later, or raise copies_max.",
+                hint="Try again later, or raise forked_workers_max.",
             )
         began = perf_counter()
         transaction = session.block.transaction

@@ -15,7 +15,8 @@ to `SILENT_SECONDS`. Every write waits for the coordinator, so the link to that 
 **The coordinator** of a region is the live node that has been in service for the longest time. A node that restarts,
 was cut off or was not ready therefore does not take the role back. There is no election: during a partition two nodes
 may both have the role, so nothing that must be correct can depend on it. A single node's main process always has the
-role, also while it stalls: its workers can commit nothing without it, and a change would only lose their row locks.
+role, also while it stalls: its local gateways can commit nothing without it, and a change would only lose their row
+locks.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ class Region:
         links: The channels to the other live nodes, by name.
         coordinator: The link to the region's coordinator, or None if this node has that role.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
-        siblings, main: If this is one of a node's several processes (`workers`), the names of the others, and that of
+        siblings, main: If this is one of a node's several `processes`, the names of the others, and that of
             the main process unless it is this one. Otherwise both are empty.
         is_sibling: Checks whether a node number is that of one of the `siblings`.
         fixed_coordinator: The name of the main process if the region is a single node, otherwise "".

@@ -201,7 +201,7 @@ class Slots:
             slot.
         changing: The slot's name for each change of this node that awaits its verdict.
         counters: Statistics by slot name.
-        is_sibling: Checks whether a node number is that of another process of this node (`workers`).
+        is_sibling: Checks whether a node number is that of another of this node's `processes`.
     """
 
     def __init__(self, node: Node) -> None:

@@ -106,7 +106,7 @@ class Route(msgspec.Struct, array_like=True, gc=False):
     """A follower in a relay tree.
 
     Attributes:
-        name, port: Those of its address. The name alone is not unique, because a node's workers have it too.
+        name, port: Those of its address. The name alone is not unique, because a node's local gateways have it too.
         share: The name of its share.
         shares: The names of the shares that it and the followers below it need.
         below: An encoded list[Route] of the followers that it feeds.

@@ -16,7 +16,7 @@ PARSER_FULL = "42601"
 SERIALIZATION_FAILURE = "40001"
 """The SQLSTATE if the previous run, whose client disconnected, committed during this run."""
 OUT_OF_MEMORY = "53200"
-"""The SQLSTATE if a statement needs more memory than `copy_bytes_max`. PostgreSQL has no such limit."""
+"""The SQLSTATE if a statement needs more memory than `forked_worker_bytes_max`. PostgreSQL has no such limit."""
 ENDLESS: tuple[str, ...] = ()
 """No result is expected: the statement runs until it is interrupted."""
 

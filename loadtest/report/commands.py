@@ -30,11 +30,11 @@ COMMANDS = {
         "`pgbench` runs select-only and simple-update on 1, 2 and 4 gateways, with as many storage nodes and three "
         "members. Each process has the same CPU quota, which stands for a host.",
     ),
-    "workers": Command(
-        "More workers",
-        "loadtest.scale workers",
-        "`pgbench` runs on one node with 1, 2 and 4 workers. Each process has the same CPU quota, which stands for a "
-        "core. This method [can overstate their gain](../guides/workers.md).",
+    "processes": Command(
+        "More processes",
+        "loadtest.scale processes",
+        "`pgbench` runs on one node with 1, 2 and 4 processes. Each process has the same CPU quota, which stands for a "
+        "core. This method [can overstate their gain](../guides/processes.md).",
     ),
     "skew": Command(
         "A skewed load",

@@ -2,7 +2,7 @@
 
     python -m loadtest.scale storage      more data than one storage node's file system holds; then a new node (1 min)
     python -m loadtest.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
-    python -m loadtest.scale workers      pgbench on one node with 1, 2 and 4 workers, with such quotas (5 min, root)
+    python -m loadtest.scale processes    pgbench on one node with 1, 2 and 4 processes, with such quotas (5 min, root)
     python -m loadtest.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
     python -m loadtest.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
     python -m loadtest.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
@@ -16,7 +16,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import bulk, inserts, pushdown, skew, storage, throughput, workers
+from loadtest.scale import bulk, inserts, processes, pushdown, skew, storage, throughput
 
 
 def main() -> None:
@@ -35,12 +35,12 @@ def main() -> None:
     command.add_argument("--clients", type=int, default=64, help="per gateway")
     command.add_argument("--seconds", type=int, default=12, help="duration of each measurement")
     command.set_defaults(run=lambda given: throughput.run(given.gateways, given.quota, given.clients, given.seconds))
-    command = commands.add_parser("workers", help="throughput of one node by its number of processes")
-    command.add_argument("--workers", type=int, nargs="+", default=[1, 2, 4], help="in ascending order")
+    command = commands.add_parser("processes", help="throughput of one node by its number of processes")
+    command.add_argument("--processes", type=int, nargs="+", default=[1, 2, 4], help="in ascending order")
     command.add_argument("--quota", type=float, default=0.125, help="the share of a core that stands for a core")
     command.add_argument("--clients", type=int, default=64)
     command.add_argument("--seconds", type=int, default=10, help="duration of each measurement")
-    command.set_defaults(run=lambda given: workers.run(given.workers, given.quota, given.clients, given.seconds))
+    command.set_defaults(run=lambda given: processes.run(given.processes, given.quota, given.clients, given.seconds))
     command = commands.add_parser("copy", help="the cost of a bulk load, by process")
     command.add_argument("--rows", type=int, default=1_000_000)
     command.set_defaults(run=lambda given: bulk.run(given.rows))

@@ -80,7 +80,7 @@ class Result(NamedTuple):
 
 
 @contextmanager
-def node(tree: Path, data: Path, off: Sequence[str], workers: int = 1) -> Iterator[Side]:
+def node(tree: Path, data: Path, off: Sequence[str], processes: int = 1) -> Iterator[Side]:
     """Run the source tree `tree` on a copy of the data directory, with the switches `off` disabled."""
     with tempfile.TemporaryDirectory(prefix="boreal-switches-") as copy:
         subprocess.run(["cp", "-a", "--sparse=always", f"{data}/.", copy], check=True)
@@ -90,8 +90,8 @@ def node(tree: Path, data: Path, off: Sequence[str], workers: int = 1) -> Iterat
             "BOREAL_HBA_FILE": f"{copy}/hba.conf",
             "BOREAL_PG_SOCKET_DIRECTORY": tempfile.gettempdir(),
         }
-        if workers > 1:  # an older commit does not know the setting
-            settings["BOREAL_WORKERS"] = str(workers)
+        if processes > 1:  # an older commit does not know the setting
+            settings["BOREAL_WORKERS"] = str(processes)  # the name that more commits know
         with boreal_server(start_command(tree), settings, Path(copy)) as target:
             side = Side(target)
             with side.sessions[True], side.sessions[False]:
@@ -245,11 +245,11 @@ def main() -> None:
         data = directory / "boreal"
         with loaded_servers(DATA_SET, load, directory, boreal_alone=True) as (loader,):
             wait_until_idle(loader)
-        all_on = cache(lambda workers: stack.enter_context(node(tree, data, (), workers)))
+        all_on = cache(lambda processes: stack.enter_context(node(tree, data, (), processes)))
         for group in [arguments.names] if arguments.standard else groups(names):
-            workers = max(WORKLOADS[name].workers for name in group)
-            on = all_on(workers)
-            with node(tree, data, group, workers) as off:
+            processes = max(WORKLOADS[name].processes for name in group)
+            on = all_on(processes)
+            with node(tree, data, group, processes) as off:
                 if arguments.standard:
                     for workload in STANDARD:
                         print(compare(workload, off, on).row(",".join(group)), flush=True)

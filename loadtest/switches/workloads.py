@@ -68,7 +68,7 @@ class Workload(NamedTuple):
 
     If `needs_gateway` is set, the operation runs at a stateless gateway, whose database is empty before the setup.
     A workload with `cluster`, the numbers of gateways and storage nodes, runs on a new cluster of the working tree.
-    With two `workers`, the session that binds parameters on the server is at the second process.
+    With two `processes`, the session that binds parameters on the server is at the second process.
     """
 
     description: str
@@ -77,7 +77,7 @@ class Workload(NamedTuple):
     measure: Measure = "CPU time"
     needs_gateway: bool = False
     cluster: tuple[int, int] | None = None
-    workers: int = 1
+    processes: int = 1
 
 
 _VALUES: dict[str, Callable[[Random], object]] = {
@@ -487,7 +487,7 @@ WORKLOADS: dict[str, Workload] = {
         measure="bytes that the member sends",
         cluster=(16, 1),
     ),
-    "lock_leases": Workload("100 inserts in one transaction, at a worker process", _load_rows, _LOADED, workers=2),
+    "lock_leases": Workload("100 inserts in one transaction, at a local gateway", _load_rows, _LOADED, processes=2),
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
     "list_lifting": Workload("products by an IN list of 10 to 500 keys", _in_list),
@@ -520,8 +520,8 @@ WORKLOADS: dict[str, Workload] = {
     )._replace(measure="longest wait of another session"),
     "password_cache": Workload("login with a password", _log_in, "CREATE ROLE app LOGIN PASSWORD 'secret'"),
     "shared_position": sql(
-        "customer by key, at a worker process", "SELECT * FROM customer WHERE id = {active}"
-    )._replace(workers=2),
+        "customer by key, at a local gateway", "SELECT * FROM customer WHERE id = {active}"
+    )._replace(processes=2),
 }
 
 SHARED_NODES = (

@@ -434,7 +434,7 @@ async def run_until_power_failure(
     """
     environment = Environment(SystemClock(), random.SystemRandom(), disk, SystemNetwork())
     # Disable forked workers: the pytest process must not be forked.
-    node = Node(Config.of(data_directory=str(directory), pg_port=0, http_port=0, copies_max=0), environment)
+    node = Node(Config.of(data_directory=str(directory), pg_port=0, http_port=0, forked_workers_max=0), environment)
     await node.start()
     connection = await psycopg.AsyncConnection.connect(
         f"host=127.0.0.1 port={node.pg_port} user=postgres dbname=postgres", autocommit=True

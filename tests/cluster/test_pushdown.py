@@ -95,8 +95,8 @@ def quoted(text: str) -> str:
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[ScaleOut]:
     cluster = ScaleOut(None, gateways=0, range_bytes_max="2000000", range_replicas="1", storage_timeout_seconds="100")
-    cluster.new_gateway(copies_max="0")
-    cluster.new_gateway(copies_max="0", optimizations_off="storage_pushdown")
+    cluster.new_gateway(forked_workers_max="0")
+    cluster.new_gateway(forked_workers_max="0", optimizations_off="storage_pushdown")
     cluster.new_gateway(slice_ms_max="0")
     with cluster:
         with cluster.gateways[0].connect() as connection:

@@ -54,7 +54,7 @@ _unread = count(2 * ROWS, -2)
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[ScaleOut]:
-    cluster = ScaleOut(None, **GROWING_RANGES, storage_timeout_seconds="100", copies_max="0")
+    cluster = ScaleOut(None, **GROWING_RANGES, storage_timeout_seconds="100", forked_workers_max="0")
     cluster.members[0].module = "tests.growing_ranges"
     with cluster:
         with cluster.gateways[0].connect() as connection:

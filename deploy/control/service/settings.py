@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from deploy.server.certificates import LocalTls
-from deploy.server.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load
+from deploy.server.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load, resolve_aliases
 from deploy.server.logs import LogFormat
 from frontend.wire.auth.policies import Memberships, parse_memberships
 
@@ -25,8 +25,8 @@ CLUSTER_DEFAULTS: dict[str, Any] = {
     "transaction_memory_bytes": 16 << 20,
     "temporary_bytes_max": 64 << 20,
     "analytics_bytes_max": 256 << 20,
-    "copies_max": 2,
-    "copy_bytes_max": 512 << 20,
+    "forked_workers_max": 2,
+    "forked_worker_bytes_max": 512 << 20,
     "journal_segment_bytes": 4 << 20,
     "busy_poll_us": 0,
     "authentication_seconds": 10,
@@ -234,7 +234,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 
     def cluster_config(self) -> Config:
         """Return the node settings that all clusters share. Raise ConfigError if `cluster_settings` is invalid."""
-        for name in self.cluster_settings.keys() - CLUSTER_TUNABLE:
+        tuned = resolve_aliases(self.cluster_settings)
+        for name in tuned.keys() - CLUSTER_TUNABLE:
             raise ConfigError(f"cluster_settings: {name} is not one of {', '.join(sorted(CLUSTER_TUNABLE))}")
         for name in ("cluster_memory_bytes_max", "cluster_cpu_percent_max", "cluster_tasks_max"):
             if not self.isolate_accounts and getattr(self, name) != getattr(ServiceSettings(), name):
@@ -244,7 +245,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         tls = LocalTls.of(self.tls_directory)
         shared = {
             **CLUSTER_DEFAULTS,
-            **self.cluster_settings,
+            **tuned,
             **{name: getattr(self, name) for name in ("region", "pg_port", "profile", "log_level", "log_format")},
             "authentication": "iam-or-password" if self.profile == "postgres" else "scram",
             "source_vpcs": self.source_vpcs,

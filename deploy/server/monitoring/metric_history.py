@@ -46,8 +46,8 @@ class Counters(NamedTuple):
     buckets: list[tuple[str, float]]
 
 
-def read_counters(position: int, services: Services | None, workers: Sequence[Samples] = ()) -> Counters:
-    """Return the counters of a node and its workers at a journal position. `services` is None without SQL."""
+def read_counters(position: int, services: Services | None, local_gateways: Sequence[Samples] = ()) -> Counters:
+    """Return the counters of a node and its local gateways at a journal position. `services` is None without SQL."""
     if services is None:
         return Counters(time.monotonic(), (position, 0, 0, 0), [])
     from frontend.wire.codec.messages import errors_sent  # only SQL nodes load the protocol
@@ -55,12 +55,12 @@ def read_counters(position: int, services: Services | None, workers: Sequence[Sa
     committed = sum(each.committed for each in services.sessions.counts.values())
     totals = (
         position,
-        committed + round(total(workers, "boreal_transactions", "committed")),
-        errors_sent["40001"] + round(total(workers, "boreal_errors", "40001")),
-        services.row_locks.waits_count + round(total(workers, "boreal_lock_waits")),
+        committed + round(total(local_gateways, "boreal_transactions", "committed")),
+        errors_sent["40001"] + round(total(local_gateways, "boreal_errors", "40001")),
+        services.row_locks.waits_count + round(total(local_gateways, "boreal_lock_waits")),
     )
     own = services.committer.commits.buckets
-    buckets = [(bound, count + total(workers, "boreal_commit_seconds", bound)) for bound, count in own]
+    buckets = [(bound, count + total(local_gateways, "boreal_commit_seconds", bound)) for bound, count in own]
     return Counters(time.monotonic(), totals, buckets)
 
 

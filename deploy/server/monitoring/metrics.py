@@ -13,7 +13,7 @@
 - With `labels`, `value` returns a mapping from label values to numbers: {"40001": 3}, or {("north", "n1"): 3} for
   several labels. Each label value is a time series, so keep the cardinality low (never use a key, free text or an
   address).
-- If each process of a node with `workers` has its own value, set `combine`. Otherwise the main process's is reported.
+- If each process of a node with `processes` has its own value, set `combine`. Otherwise the main process's is reported.
 """
 
 from __future__ import annotations
@@ -83,17 +83,17 @@ class Memory(Protocol):
         """Return the memory of the node and its forked workers."""
 
 
-class Workers(Protocol):
-    """What metrics read of `deploy.server.node.worker_supervisor.WorkerProcesses`."""
+class LocalGateways(Protocol):
+    """What metrics read of `deploy.server.node.local_gateway_supervisor.LocalGateways`."""
 
     restarts_count: int
 
     @property
     def missing(self) -> list[int]:
-        """Return the numbers of the workers that take no new clients."""
+        """Return the numbers of the local gateways that take no new clients."""
 
     def samples(self) -> list[Samples]:
-        """Return the workers' last metrics."""
+        """Return the local gateways' last metrics."""
 
 
 class Node(Protocol):
@@ -107,8 +107,8 @@ class Node(Protocol):
         """Return the guard of `memory_bytes`."""
 
     @property
-    def workers(self) -> Workers | None:
-        """Return the worker processes, or None if the node has none."""
+    def local_gateways(self) -> LocalGateways | None:
+        """Return the local gateways, or None if the node has none."""
 
     @property
     def journal(self) -> JournalPart:
@@ -652,14 +652,14 @@ METRICS: tuple[Metric, ...] = (
         combine=add,
     ),
     gauge(
-        "boreal_workers_missing",
-        "Worker processes that take no new clients. Reported only if `workers` is more than 1.",
-        lambda node: None if node.workers is None else len(node.workers.missing),
+        "boreal_local_gateways_missing",
+        "Local gateways that take no new clients. Reported only if `processes` is more than 1.",
+        lambda node: None if node.local_gateways is None else len(node.local_gateways.missing),
     ),
     counter(
-        "boreal_worker_restarts",
-        "Times that a worker process has ended or could not start, and was started again.",
-        lambda node: None if node.workers is None else node.workers.restarts_count,
+        "boreal_local_gateway_restarts",
+        "Times that a local gateway has ended or could not start, and was started again.",
+        lambda node: None if node.local_gateways is None else node.local_gateways.restarts_count,
     ),
     gauge("process_resident_memory_bytes", "Resident memory.", lambda node: resident_bytes(), combine=add),
     counter("process_cpu_seconds", "Total user and system CPU time.", _cpu_seconds, combine=add),
@@ -677,7 +677,7 @@ class NodeMetrics(Collector):
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
         """Yield the current value of every metric that applies to the node."""
         others: defaultdict[str, list[tuple[tuple[str, ...], float]]] = defaultdict(list)
-        for samples in self._node.workers.samples() if self._node.workers is not None else ():
+        for samples in self._node.local_gateways.samples() if self._node.local_gateways is not None else ():
             for key, number in samples.items():
                 others[key[0]].append((key[1:], number))
         for kind, name, text, read, labels, combine in self._metrics:
@@ -707,8 +707,8 @@ def _series(value: float | Labelled | Histogram) -> dict[tuple[str, ...], float]
     return {(): value}
 
 
-def worker_samples(node: Node) -> tuple[Samples, Samples]:
-    """Return what a worker process adds to its node's metrics, as (counters and histograms, gauges)."""
+def local_gateway_samples(node: Node) -> tuple[Samples, Samples]:
+    """Return what a local gateway adds to its node's metrics, as (counters and histograms, gauges)."""
     counters: dict[tuple[str, ...], float] = {}
     gauges: dict[tuple[str, ...], float] = {}
     for metric in METRICS:

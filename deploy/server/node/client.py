@@ -69,7 +69,7 @@ class Client(JournalPart):
         if not port and isinstance(listening, PeerListener):
             port = listening.sockets[0].getsockname()[1]
         self.address = Peer(node.name, host, port)
-        members = node.peers if context.worker is None else context.worker.members
+        members = node.peers if context.local_gateway is None else context.local_gateway.members
         client = self.client = JournalClient(self.endpoint, members, predicts=node.runs_sql)
         self.lifetime = client.lifetime
         try:

@@ -15,8 +15,8 @@ from typing import Any
 
 from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
+from deploy.server.node.local_gateway_messages import Setup
 from deploy.server.node.memory import MemoryGuard
-from deploy.server.node.worker_messages import Setup
 from journal.environment import Environment
 from journal.errors import BorealError
 from journal.remote.channel import Endpoint
@@ -32,7 +32,7 @@ class NodeContext:
 
     Args:
         fail: Stops the node because of an error.
-        hosted_as, worker: See `Node`.
+        hosted_as, local_gateway: See `Node`.
 
     Attributes:
         closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
@@ -47,13 +47,13 @@ class NodeContext:
         environment: Environment,
         fail: Callable[[BaseException], None],
         hosted_as: int,
-        worker: Setup | None = None,
+        local_gateway: Setup | None = None,
     ) -> None:
         self.config = config
         self.environment = environment
         self.fail = fail
         self.hosted_as = hosted_as
-        self.worker = worker
+        self.local_gateway = local_gateway
         self.directory = Path(config.node.data_directory)
         self.retention_us = round(config.retention.retention_hours * HOUR_US)
         self.memory = MemoryGuard(config.limits.memory_bytes)

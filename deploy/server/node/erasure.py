@@ -35,7 +35,7 @@ from deploy.server.data.erasure import (
     save_finished,
 )
 from deploy.server.data.view_consumer import BASE_NAME, COLUMNS_NAME
-from deploy.server.data_directory import ASIDE_NAME, WORKERS_NAME
+from deploy.server.data_directory import ASIDE_NAME, LOCAL_GATEWAYS_NAME
 from deploy.server.monitoring.status import utc_text
 from deploy.server.node.journal_part import JournalPart
 from deploy.server.node.member import Member
@@ -51,9 +51,9 @@ if TYPE_CHECKING:
 
 POLL_SECONDS = 1.0
 _FILE_WITH_ROWS = re.compile(r"\d+\.sst|(events|raft)-\d+\.log|\d+-\d+\.parquet")
-_OWN_NAMES = (BASE_NAME, COLUMNS_NAME, WORKERS_NAME, "journal", "transactions")
+_OWN_NAMES = (BASE_NAME, COLUMNS_NAME, LOCAL_GATEWAYS_NAME, "journal", "transactions")
 """Directories that are not copies. Spilled writes belong to open transactions, which are newer than what is erased, and
-each worker process erases its own files and reports under its own name.
+each local gateway erases its own files and reports under its own name.
 """
 _COPY_SUFFIXES = (ASIDE_NAME, "encrypting", "upload")
 """What earlier releases and an interrupted `boreal key encrypt` append to the name of a data directory."""

@@ -11,10 +11,10 @@ from pathlib import Path
 from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.client import Client, write_behind
 from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter
+from deploy.server.node.local_gateway_messages import SharedMemory
+from deploy.server.node.local_gateway_tables import one_range
 from deploy.server.node.sql_part import SqlPart
-from deploy.server.node.strong_reads import RemoteReads, WorkerReads
-from deploy.server.node.worker_messages import SharedMemory
-from deploy.server.node.worker_tables import one_range
+from deploy.server.node.strong_reads import LocalGatewayReads, RemoteReads
 from frontend.services.backend import Backend
 from frontend.services.node_leases import NodeLease, gateways_in
 from frontend.services.region import Region
@@ -45,15 +45,17 @@ class GatewayClient(Client):
         self.remote = GatewayView(
             path, seed, self.endpoint, cache_bytes=cache_bytes, timeout_seconds=timeout_seconds, later=write_behind
         )
-        if (worker := self.context.worker) is not None and worker.tables is not None:
-            self.remote.router.pin(one_range(worker.tables, self.config.node.region))
+        if (local_gateway := self.context.local_gateway) is not None and local_gateway.tables is not None:
+            self.remote.router.pin(one_range(local_gateway.tables, self.config.node.region))
         self.context.closing.callback(self.remote.close)
         return self.remote.view
 
     async def _follow(self) -> None:
         client, view, context = self.client, self.view, self.context
         position, commit_ts, _ = view.frontier
-        is_local = context.worker is not None and context.worker.tables is not None  # its member is on the same host
+        is_local = (
+            context.local_gateway is not None and context.local_gateway.tables is not None
+        )  # its member is on the same host
         address = self.address if ENABLED.feed_relays and not is_local else None
         client.want(KEYS if ENABLED.feed_shares else EVERYTHING)
         client.subscribe(self.remote.apply, position, commit_ts=commit_ts, rows=False, address=address)
@@ -82,9 +84,9 @@ class GatewaySql(SqlPart):
         config, client, view, lease = part.config, part.client, part.view, part.lease
         self._part = part
         clock, roster = client.environment.clock, partial(gateways_in, view, config.node.region)
-        reads, worker = RemoteReads(client), part.context.worker
-        if worker is not None and worker.socket_directory is not None and ENABLED.shared_position:
-            reads = WorkerReads(client, view, SharedMemory(worker.shared_file).position)
+        reads, local_gateway = RemoteReads(client), part.context.local_gateway
+        if local_gateway is not None and local_gateway.socket_directory is not None and ENABLED.shared_position:
+            reads = LocalGatewayReads(client, view, SharedMemory(local_gateway.shared_file).position)
         backend = Backend(
             view=view,
             remote=part.remote,

@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from deploy.server.node.context import NodeContext
+from deploy.server.node.local_gateway_messages import process_name
 from deploy.server.node.readiness import Readiness
-from deploy.server.node.worker_messages import process_name
 from journal.remote.channel import Kind
 from journal.runtime.report import ClusterStatus
 from storage.maintenance import maintain
@@ -37,7 +37,7 @@ class JournalPart(ABC):
 
     Attributes:
         view: The whole storage view, or only its system keys. None on a witness.
-        endpoint: This node's end of its channels. None on a witness, and on a single node without workers.
+        endpoint: This node's end of its channels. None on a witness, and on a single node without local gateways.
         lifetime: Runs timers and background work until the node stops.
         placer: Exists on every member of a cluster but a witness.
         readiness: Probes the quorum. None on a single node.
@@ -78,7 +78,9 @@ class JournalPart(ABC):
     @property
     def name(self) -> str:
         """Return a name that no other running node has."""
-        return process_name(self.config.node.name, self.context.worker.number if self.context.worker else 0)
+        return process_name(
+            self.config.node.name, self.context.local_gateway.number if self.context.local_gateway else 0
+        )
 
     async def revoke_leases(self, has_ended: Callable[[str], bool]) -> None:
         """Free the node numbers of the gateways, chosen by name, that are known to have ended. A failure is logged."""
@@ -92,7 +94,7 @@ class JournalPart(ABC):
             except ConnectionError as error:
                 failure = str(error)
             if failure:
-                logger.warning("could not free the node numbers of workers that have ended: %s", failure)
+                logger.warning("could not free the node numbers of local gateways that have ended: %s", failure)
 
     def report_damage(self, view: StorageView, error: CorruptData) -> None:
         """Replace a damaged view if the node can do so while it runs. Otherwise raise the error."""

@@ -2,7 +2,7 @@
 
 | kind of member          | view        | serves gateways and storage nodes |
 | ----------------------- | ----------- | --------------------------------- |
-| single node             | all keys    | only its own workers              |
+| single node             | all keys    | only its own local gateways              |
 | full node, follower     | all keys    | yes                               |
 | member without tables   | system keys | yes                               |
 | witness                 | none        | no                                |
@@ -119,7 +119,7 @@ class Member(JournalPart):
             self.probe_with(partial(replica.reads.barrier, for_client=False))
             if self.view is not None:
                 self._serve_other_nodes(self.view)
-        elif config.node.workers > 1 and self.view is not None:
+        elif config.node.processes > 1 and self.view is not None:
             endpoint, _ = self._serve_clients(self.view)
             endpoint.serve(OVERVIEW, lambda channel, _, reply: reply(Overview()))
             with naming("data_directory", config.node.data_directory):

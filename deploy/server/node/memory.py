@@ -22,7 +22,7 @@ from journal.system import anonymous_bytes, host_memory_bytes, malloc_trim, own_
 
 logger = logging.getLogger(__name__)
 
-SHARES = {"cache_bytes": 8, "transaction_memory_bytes": 32, "temporary_bytes_max": 4, "copy_bytes_max": 2}
+SHARES = {"cache_bytes": 8, "transaction_memory_bytes": 32, "temporary_bytes_max": 4, "forked_worker_bytes_max": 2}
 """For each setting, the divisor that gives its share of `memory_bytes`. At 2 GiB the shares equal the defaults."""
 PLAN_SHARE = 32
 ANALYTICS_SHARE = 4
@@ -43,18 +43,18 @@ Relieve = Callable[[int, dict[int, int]], int]
 """Given the excess and each forked worker's bytes by process ID, ends work and returns the number of ended items."""
 
 
-def with_memory_shares(limits: LimitSettings, workers: int = 1) -> LimitSettings:
+def with_memory_shares(limits: LimitSettings, processes: int = 1) -> LimitSettings:
     """Return the limits of each of a node's processes: `memory_bytes` resolved, and defaults lowered to their share.
 
     Raises:
         ConfigError: `memory_bytes` is too small, or `cache_bytes` does not fit in it.
     """
     node_bytes = limits.memory_bytes or max(round(HOST_SHARE * host_memory_bytes()), MEMORY_BYTES_MIN)
-    limit_bytes = node_bytes // workers
-    if limit_bytes < MEMORY_BYTES_MIN and workers > 1:
+    limit_bytes = node_bytes // processes
+    if limit_bytes < MEMORY_BYTES_MIN and processes > 1:
         raise ConfigError(
-            f"workers {workers}: each needs {MEMORY_BYTES_MIN >> 20} MiB, but memory_bytes allows {node_bytes >> 20} "
-            "MiB in all"
+            f"processes {processes}: each needs {MEMORY_BYTES_MIN >> 20} MiB, but memory_bytes allows "
+            f"{node_bytes >> 20} MiB in all"
         )
     if limit_bytes < MEMORY_BYTES_MIN:
         raise ConfigError(f"memory_bytes: must be 0 or at least {MEMORY_BYTES_MIN}")
@@ -110,7 +110,7 @@ class MemoryGuard:
             yield (
                 f"This node has exceeded memory_bytes ({self.limit_bytes >> 20} MiB) in the last "
                 f"{REPORTED_SECONDS / 60:.0f} minutes. The log names the statements and sessions that it has ended. "
-                "Raise memory_bytes, or lower cache_bytes, copies_max or connections_max."
+                "Raise memory_bytes, or lower cache_bytes, forked_workers_max or connections_max."
             )
 
     async def run(self) -> None:

@@ -29,10 +29,10 @@ from deploy.server.node.auth_config import read_mappings, read_rules
 from deploy.server.node.context import keep_running, load_module, naming
 from deploy.server.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.server.node.journal_part import JournalPart
+from deploy.server.node.local_gateway_messages import process_name
 from deploy.server.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE, VECTOR_INDEX_SHARE
 from deploy.server.node.saved_counters import load_counters, save_counters
 from deploy.server.node.usage_saver import UsageSaver
-from deploy.server.node.worker_messages import process_name
 from frontend.access.memberships import LoggedIn
 from frontend.columnar.files import ColumnFiles
 from frontend.evaluation import large_values
@@ -125,9 +125,9 @@ class SqlPart(ABC):
         journal.oldest_snapshot = services.oldest_snapshot
         self._usage_saver = UsageSaver(services.usage)
         self.load_statistics(context.directory)
-        if (worker := context.worker) is not None:
-            services.started_us, services.region.main = worker.started_us, self.config.node.name
-        count = self.config.node.workers if worker is None else worker.process_count
+        if (local_gateway := context.local_gateway) is not None:
+            services.started_us, services.region.main = local_gateway.started_us, self.config.node.name
+        count = self.config.node.processes if local_gateway is None else local_gateway.process_count
         services.region.siblings = {process_name(self.config.node.name, each) for each in range(count)} - {journal.name}
         if count > 1:
             services.region.is_sibling = services.slots.is_sibling = self._is_sibling
@@ -147,13 +147,13 @@ class SqlPart(ABC):
     @property
     def _is_single_node(self) -> bool:
         """Check whether this is a process of a node that is in no cluster."""
-        worker = self.context.worker
-        return not self.config.node.members if worker is None else worker.socket_directory is not None
+        local_gateway = self.context.local_gateway
+        return not self.config.node.members if local_gateway is None else local_gateway.socket_directory is not None
 
     def _is_sibling(self, node_id: int) -> bool:
         """Check whether a node number is that of another process of this node."""
-        worker, services = self.context.worker, self.services
-        if worker is not None and node_id == worker.main_node_id:
+        local_gateway, services = self.context.local_gateway, self.services
+        if local_gateway is not None and node_id == local_gateway.main_node_id:
             return True
         return holder_in(services.view, self.config.node.region, node_id) in services.region.siblings
 
@@ -194,7 +194,7 @@ class SqlPart(ABC):
 
     def _build_services(self, backend: Backend, workers: WorkerPool, watchdog: Watchdog, has_tls: bool) -> Services:
         config, node, limits, directory = self.config, self.config.node, self.config.limits, self.context.directory
-        reserve_bytes = (self.context.worker or self.context.disk).reserve_bytes
+        reserve_bytes = (self.context.local_gateway or self.context.disk).reserve_bytes
         overflow = Overflow(
             directory / "transactions",
             limits.transaction_bytes_max,
@@ -268,8 +268,8 @@ class SqlPart(ABC):
         if threading.current_thread() is not threading.main_thread():
             return WorkerPool()  # in tests only: signals are delivered only to the main thread
         workers = WorkerPool(
-            config.limits.copies_max if ENABLED.forking else 0,
-            config.limits.copy_bytes_max,
+            config.limits.forked_workers_max if ENABLED.forking else 0,
+            config.limits.forked_worker_bytes_max,
             always=not config.execution.slice_ms_max,
             transaction_ids=transaction_ids,
         )
@@ -303,7 +303,7 @@ class SqlPart(ABC):
             cluster_id=config.cluster_id,
         )
         self.context.closing.push_async_callback(self.listener.drain, 0.0)
-        if self.context.hosted_as or self.context.worker is not None:
+        if self.context.hosted_as or self.context.local_gateway is not None:
             self.port = config.ports.pg_port
         else:
             with naming("pg_port", config.ports.pg_port):
@@ -318,7 +318,7 @@ class SqlPart(ABC):
 
     async def _listen_locally(self, listener: Listener) -> str:
         """Listen on the Unix socket and return its directory, or "" if there is no socket."""
-        if self.context.worker is not None or (path := _unix_socket_path(self.config, self.port)) is None:
+        if self.context.local_gateway is not None or (path := _unix_socket_path(self.config, self.port)) is None:
             return ""
         with naming("pg_socket_directory", str(path.parent)):
             await listener.start_unix(str(path))
@@ -330,8 +330,8 @@ class SqlPart(ABC):
 
         All but trusted logins take this path, so that they see every revocation, and so that timing does not reveal
         which roles and databases exist. If the node cannot confirm that its catalog is current, the login uses the
-        local catalog, because AS OF reads also need a login. The workers of a single node make no exception for
-        trusted logins, because the node would make none without workers.
+        local catalog, because AS OF reads also need a login. The local gateways of a single node make no exception for
+        trusted logins, because the node would make none without local gateways.
         """
         catalog, reads = self.services.view.catalogs.first, self.services.backend.reads
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
@@ -393,7 +393,7 @@ class SqlPart(ABC):
         while True:
             self._keep_number()
             self._clean_up_after_members()
-            if self.is_in_charge():  # a node that is alone may have had workers before
+            if self.is_in_charge():  # a node that is alone may have had local gateways before
                 expiry.poll()
                 services.slots.disown_all(partial(has_left, services.view))
             self._keep_conflicts_since(services.oldest_changing_snapshot())
@@ -465,7 +465,7 @@ class SqlPart(ABC):
             await self.listener.drain(self.config.lifecycle.drain_seconds)
 
     def load_statistics(self, directory: Path) -> None:
-        """Add the statistics that an earlier process or a worker has saved in its directory, and delete their files."""
+        """Add the statistics that an earlier process or a local gateway has saved, and delete their files."""
         self.services.statement_statistics.load(directory / STATEMENTS_NAME)
         load_counters(self.services, directory)
 

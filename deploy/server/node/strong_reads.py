@@ -17,8 +17,8 @@ comparison contradicts them (`Reads.may_read_by_clock`).
 The clock path also asks the leader and uses whichever confirmation arrives first, since either is sufficient. With
 accurate clocks and a commit lead, the clock confirms the read before the request is even sent.
 
-A stateless gateway asks its member, which answers by one of these paths (`RemoteReads`). A worker process of a
-single node asks only if it is behind its main process (`WorkerReads`).
+A stateless gateway asks its member, which answers by one of these paths (`RemoteReads`). A local gateway of a
+single node asks only if it is behind its main process (`LocalGatewayReads`).
 """
 
 from __future__ import annotations
@@ -166,12 +166,13 @@ class RemoteReads:
         self._client.barrier(lambda verdict: done(None if verdict is None else read_error(verdict)))
 
 
-class WorkerReads(RemoteReads):
-    """The same for a worker process of a single node. Its switch is `shared_position`.
+class LocalGatewayReads(RemoteReads):
+    """The same for a local gateway of a single node. Its switch is `shared_position`.
 
     Args:
         position: Shared memory with the position of the main process's storage view. That process stores it before it
-            tells a client or a worker of the commit, so a worker that has reached it has every acknowledged commit.
+            tells a client or a local gateway of the commit, so a local gateway that has reached it has every
+            acknowledged commit.
     """
 
     def __init__(self, client: JournalClient, view: StorageView, position: memoryview) -> None:

@@ -125,7 +125,8 @@ _http_port = click.option(
     type=click.Choice(["postgres", "dsql", "dsql-strict"]),
     help="Behave like PostgreSQL, like Aurora DSQL, or like DSQL with its refusals and limits [default: postgres].",
 )
-@click.option("--workers", type=int, metavar="N", help="Number of processes that serve clients [default: 1].")
+@click.option("--processes", type=int, metavar="N", help="Number of processes that serve clients [default: 1].")
+@click.option("--workers", type=int, hidden=True)
 @click.option("--kms-key", metavar="URI", help="Encrypt the data directory with this AWS KMS, Vault or file key.")
 @file_option("--config", "config_file", help="TOML configuration file.")
 def start(config_file: Path | None, **flags: Any) -> None:

@@ -1,4 +1,4 @@
-"""Lookups among the open transactions of a node, in all of its processes (`workers`).
+"""Lookups among the open transactions of a node, in all of its `processes`.
 
 `is_exported` may wait for the other processes, like `frontend.session.state.region_requests.ask_region`.
 """

@@ -587,7 +587,7 @@ class SessionInformation:
 
     @runs_in_node
     def node_table_activity(self, table: Table) -> TableActivity:
-        """Implement `table_activity` in a node's worker process."""
+        """Implement `table_activity` in a local gateway."""
         return node_statistics.table_activity(self._client, table)
 
     def column_values(self, table: Table) -> Iterator[ColumnValues]:

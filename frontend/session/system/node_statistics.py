@@ -1,4 +1,4 @@
-"""The cumulative statistics of a whole node, whose processes (`workers`) each count what their own sessions do.
+"""The cumulative statistics of a whole node, whose `processes` each count what their own sessions do.
 
 A statement asks the node's other processes when it needs their counts, so its own earlier statements are always
 included. The functions wait for the answers, and so must not run in a forked worker if `Region.siblings` is not empty.
@@ -96,7 +96,7 @@ def _database_here(services: Services, database: int) -> DatabaseActivity:
 
 
 def table_activity(client: Client, table: Table) -> TableActivity:
-    """Return a permanent table's counters in a worker, from the main process, which has counted for longer."""
+    """Return a permanent table's counters in a local gateway, from the main process, which has counted for longer."""
     main = client.services.region.main
     found = ask_region(client, _TABLE, (table.oid, table.storage), among={main}).get(main)
     return found[0] if found else client.services.statistics.activity(table)

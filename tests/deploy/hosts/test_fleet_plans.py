@@ -63,10 +63,10 @@ def test_what_earlier_releases_had_is_refused(tmp_path: Path) -> None:
 
 
 def test_settings(tmp_path: Path) -> None:
-    inventory = read(tmp_path, 'settings = { cluster_settings.copies_max = 1, kms_keys_allowed = ["vault:*"] }')
+    inventory = read(tmp_path, 'settings = { cluster_settings.forked_workers_max = 1, kms_keys_allowed = ["vault:*"] }')
     (tmp_path / "service.toml").write_text(inventory.configurations()["h1"])
     settings = load_settings(ServiceSettings, tmp_path / "service.toml", {}, {})
-    assert (settings.cluster_settings, inventory.kms_packages) == ({"copies_max": 1}, {"hvac"})
+    assert (settings.cluster_settings, inventory.kms_packages) == ({"forked_workers_max": 1}, {"hvac"})
     for line, text in (('settings.region = "x"', "is derived"), ("settings.idle = 1", "no setting idle")):
         with pytest.raises(ConfigError, match=text):
             read(tmp_path, line)

@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import Config, ConfigError, load
 
 
@@ -22,6 +23,28 @@ def test_defaults_are_those_of_the_architecture() -> None:
     assert (config.ports.http_host, config.ports.http_port) == ("127.0.0.1", 8433)
     assert config.access.authentication == "trust-loopback"
     assert set(config.node.roles) == {"journal", "storage", "frontend"}
+
+
+@pytest.mark.parametrize(
+    ("alias", "name", "value"),
+    [
+        ("workers", "processes", 2),
+        ("copies_max", "forked_workers_max", 3),
+        ("copy_bytes_max", "forked_worker_bytes_max", 1 << 28),
+    ],
+)
+def test_aliases(file: Path, monkeypatch: pytest.MonkeyPatch, alias: str, name: str, value: int) -> None:
+    monkeypatch.setattr("journal.system.IS_LINUX", True)
+    file.write_text(f"{alias} = {value}")
+    configs = [
+        load(file, {}, {}),
+        load(None, {f"BOREAL_{alias.upper()}": str(value)}, {}),
+        load(None, {f"BOREAL_{name.upper()}": str(2 * value)}, {alias: value, name: None}),
+        load(None, {}, {name: value, alias: 2 * value}),
+    ]
+    if name != "processes":
+        configs.append(ServiceSettings(cluster_settings={alias: value}).cluster_config())
+    assert {config.by_name()[name] for config in configs} == {value}
 
 
 def test_later_sources_win(file: Path) -> None:
@@ -56,7 +79,7 @@ WRONG_VALUES = {
     "locale": 7,
     "commit_failure_share": 1.5,
     "roles": ["cook"],
-    "workers": 0,
+    "processes": 0,
     "without_tables": "yes",
     "range_bytes_max": 1,
     "range_replicas": 0,
@@ -102,8 +125,8 @@ WRONG_VALUES = {
     "cache_bytes": "much",
     "analytics_bytes_max": -1,
     "vector_index_bytes_max": -1,
-    "copies_max": -1,
-    "copy_bytes_max": 0,
+    "forked_workers_max": -1,
+    "forked_worker_bytes_max": 0,
     "slice_ms_max": -1,
     "optimizations_off": ["hash_join"],
     "drain_seconds": -0.1,

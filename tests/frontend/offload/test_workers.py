@@ -59,7 +59,7 @@ SOAK = bool(os.environ.get("TEST_SOAK"))
 
 @pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["when_heavy", "always"][: 1 + SOAK])
 def node(request: pytest.FixtureRequest) -> Iterator[Server]:
-    with Server(slice_ms_max=request.param, copy_bytes_max=str(400 << 20)) as server:
+    with Server(slice_ms_max=request.param, forked_worker_bytes_max=str(400 << 20)) as server:
         yield server
 
 
@@ -522,7 +522,7 @@ def test_a_worker_that_cannot_read_is_forked_again(
 @pytest.mark.parametrize("begin", ["begin", "begin isolation level repeatable read"])
 def test_a_statement_that_writes_more_than_a_worker_may_hold(begin: str) -> None:
     """The statement restarts once in the node process, and the worker's writes are discarded."""
-    settings = {"copy_bytes_max": str(32 << 20), "transaction_memory_bytes": str(1 << 20)}
+    settings = {"forked_worker_bytes_max": str(32 << 20), "transaction_memory_bytes": str(1 << 20)}
     with Server(slice_ms_max="0", **settings) as node, node.connect() as connection:
         connection.execute("create table t (a int primary key, b text)")
         connection.execute(begin)
@@ -570,7 +570,7 @@ def test_no_role_occupies_all_workers() -> None:
     sleeping = b"select length(repeat('x', 2000000 + g)), pg_sleep(600) from generate_series(1, 1) g"
     long_text = f"select 7 where 7 in ({', '.join(map(str, range(3500)))})"
     waits = "select count(*) from pg_stat_activity where usename = 'greedy' and wait_event = 'ForkedWorker'"
-    with Server(copies_max="2") as server, server.connect() as connection:
+    with Server(forked_workers_max="2") as server, server.connect() as connection:
         connection.execute("create role greedy login; set statement_timeout = '30s'")
         greedy = [server.connect(user="greedy") for _ in range(3)]
         for each in greedy[:2]:
@@ -590,7 +590,7 @@ def test_no_role_occupies_all_workers() -> None:
 def test_a_worker_that_waits_for_a_lock_frees_its_slot_for_the_holder() -> None:
     long_text = f"select 7 where 7 in ({', '.join(map(str, range(3500)))})"
     waiters = "select count(*) from pg_locks where locktype = 'advisory' and not granted"
-    with Server(copies_max="2") as server, server.connect() as holder, server.connect() as waiter:
+    with Server(forked_workers_max="2") as server, server.connect() as holder, server.connect() as waiter:
         holder.execute("set statement_timeout = '30s'; select pg_advisory_lock(1)")
         waiter.pgconn.send_query(long_text.replace("select 7", "select pg_advisory_lock(1)").encode())
         wait_until(lambda: holder.execute(waiters).fetchone() == (1,))

@@ -43,7 +43,7 @@ class Sides(NamedTuple):
 def sides(request: pytest.FixtureRequest, oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sides]:
     count = tmp_path_factory.mktemp("rows_read") / "count"
     count.write_bytes(bytes(8))
-    server = Server(copies_max="0")
+    server = Server(forked_workers_max="0")
     server.module = "tests.frontend.sql.counting_node"
     server.environment["TEST_ROWS_READ"] = str(count)
     with server, server.connect() as ours, psycopg.connect(oracle.dsn, autocommit=True) as theirs:

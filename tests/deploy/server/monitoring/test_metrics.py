@@ -95,7 +95,7 @@ def test_a_node_counts_errors_and_shows_the_view_without_writing(node: Node, mon
         # tests/cluster/test_roles.py reads those of gateways and storage nodes
         *("boreal_feed_lag_seconds", "boreal_range_replicas", "boreal_remote_read_waits"),
         *("boreal_remote_reads", "boreal_remote_reads_repeated", "boreal_remote_reads_failed"),
-        *("boreal_workers_missing", "boreal_worker_restarts"),  # tests/deploy/server/node/test_workers.py reads these
+        *("boreal_local_gateways_missing", "boreal_local_gateway_restarts"),  # test_workers.py reads these
     }
 
 
@@ -170,7 +170,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
         services=None,
         journal=SimpleNamespace(view=None, placer=None, lag_seconds=None, range_views=None),
         retention=None,
-        workers=None,
+        local_gateways=None,
         memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),
         disk=SimpleNamespace(total_bytes=100, free_bytes=20, room_bytes=-5, seconds_until_full=None),
         is_ready=True,

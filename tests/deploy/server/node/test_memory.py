@@ -35,7 +35,7 @@ MIB = 1 << 20
 def test_defaults_shrink_with_the_limit_and_other_values_stay() -> None:
     roomy = with_memory_shares(LimitSettings(memory_bytes=2048 * MIB))
     assert all(getattr(roomy, name) == getattr(LimitSettings(), name) for name in SHARES)
-    small = with_memory_shares(LimitSettings(memory_bytes=512 * MIB, copy_bytes_max=400 * MIB))
+    small = with_memory_shares(LimitSettings(memory_bytes=512 * MIB, forked_worker_bytes_max=400 * MIB))
     assert [getattr(small, name) // MIB for name in SHARES] == [64, 16, 128, 400]
     with pytest.raises(ConfigError, match="cache_bytes"):
         with_memory_shares(LimitSettings(memory_bytes=512 * MIB, cache_bytes=600 * MIB))
@@ -66,7 +66,7 @@ def test_a_cache_evicts_by_size() -> None:
 @pytest.fixture(scope="module")
 def server() -> Iterator[Server]:
     # The limits of single statements and transactions are so high that only the guard can stop them.
-    limits = dict.fromkeys(["copy_bytes_max", "transaction_memory_bytes"], str(4096 * MIB))
+    limits = dict.fromkeys(["forked_worker_bytes_max", "transaction_memory_bytes"], str(4096 * MIB))
     with Server(memory_bytes=str(MEMORY_BYTES_MIN), **limits) as node:
         yield node
 

@@ -87,7 +87,7 @@ def workers_of(node: Server) -> list[psutil.Process]:
     found = []
     for child in psutil.Process(node.pid).children():
         with suppress(psutil.Error):
-            if "worker_process" in " ".join(child.cmdline()):
+            if "local_gateway_process" in " ".join(child.cmdline()):
                 found.append(child)
     return found
 
@@ -107,17 +107,17 @@ def metric(node: Server, series: str) -> float:
 
 def kill_workers(node: Server) -> None:
     """Kill all workers, and wait until their successors serve."""
-    workers, before = workers_of(node), metric(node, "boreal_worker_restarts_total")
+    workers, before = workers_of(node), metric(node, "boreal_local_gateway_restarts_total")
     for worker in workers:
         worker.kill()
-    eventually(lambda: metric(node, "boreal_worker_restarts_total") >= before + len(workers))
-    eventually(lambda: not metric(node, "boreal_workers_missing"))
+    eventually(lambda: metric(node, "boreal_local_gateway_restarts_total") >= before + len(workers))
+    eventually(lambda: not metric(node, "boreal_local_gateways_missing"))
 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
     started = Server(workers=str(COUNT), connections_max=str(CONNECTIONS_MAX), audit_log="true")
-    started.module = "tests.long_timeouts_worker_process"
+    started.module = "tests.long_timeouts_local_gateway_process"
     with started:
         yield started
         assert "Traceback" not in started.log.read_text()
@@ -326,7 +326,7 @@ def test_an_optimistic_change_conflicts_only_with_the_draws_of_others(each: list
             changer.execute("COMMIT")
 
 
-def test_a_change_outside_a_block_succeeds_beside_draws_that_it_cannot_block(each: list[Connection]) -> None:
+def test_a_change_outside_a_block_succeeds_with_draws_that_it_cannot_block(each: list[Connection]) -> None:
     each[0].execute(DRAWN)
     each[1].execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
     with ThreadPoolExecutor() as threads:
@@ -591,12 +591,12 @@ def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
     with Server(workers="2") as node, node.connect():
         [worker] = workers_of(node)
         worker.suspend()
-        eventually(lambda: metric(node, "boreal_workers_missing"))
+        eventually(lambda: metric(node, "boreal_local_gateways_missing"))
         assert "take no new clients" in " ".join(fetch_status(f"http://127.0.0.1:{node.http_port}").problems)
         with node.connect() as connection:
             assert number_of(connection) == 1
-        eventually(lambda: has_ended(worker) and not metric(node, "boreal_workers_missing"))
-        assert "worker 1 has hung" in node.log.read_text()
+        eventually(lambda: has_ended(worker) and not metric(node, "boreal_local_gateways_missing"))
+        assert "local gateway 1 has hung" in node.log.read_text()
 
 
 @pytest.mark.parametrize("pause_seconds", [2, pytest.param(8, marks=soak)])
@@ -727,7 +727,7 @@ def test_a_member_starts_its_workers_once_it_has_a_quorum() -> None:
         assert first.process.stdout is not None
         assert b"waiting for a majority" in first.process.stdout.readline()
         second.start()
-        eventually(lambda: not metric(first, "boreal_workers_missing"))
+        eventually(lambda: not metric(first, "boreal_local_gateways_missing"))
         with sessions(first, 2) as each:
             _count_up(each)
     finally:
@@ -744,9 +744,9 @@ def test_a_stateless_gateway_with_workers() -> None:
 
 def test_settings_that_cannot_work(monkeypatch: pytest.MonkeyPatch) -> None:
     members = {"BOREAL_MEMBERS": f"node-1=127.0.0.1:{free_port()}", "BOREAL_PEER_TLS": "off"}
-    with pytest.raises(ConfigError, match="workers: a member without tables serves no SQL clients"):
+    with pytest.raises(ConfigError, match="processes: a member without tables serves no SQL clients"):
         load(None, {**members, "BOREAL_ROLES": "journal"}, {"workers": 2})
-    with pytest.raises(ConfigError, match="workers 4: each needs 256 MiB, but memory_bytes allows 512 MiB"):
+    with pytest.raises(ConfigError, match="processes 4: each needs 256 MiB, but memory_bytes allows 512 MiB"):
         with_memory_shares(LimitSettings(memory_bytes=512 << 20), 4)
     assert with_memory_shares(LimitSettings(memory_bytes=1 << 30), 4).memory_bytes == 256 << 20
     monkeypatch.setattr("journal.system.IS_LINUX", False)

@@ -1,15 +1,15 @@
-"""The main process's side of `workers`: starts the worker processes, deals clients to them, and restarts them.
+"""The main process's side of `processes`: starts the local gateways, deals clients to them, and restarts them.
 
-    clients ──▶ main process: listener ──socket──▶ worker 1 … N-1, each a stateless gateway
+    clients ──▶ main process: listener ──socket──▶ local gateway 1 … N-1, each a stateless gateway
                      │ its own sessions                 │ commits, read barriers, row locks, reads that miss the cache
                      ▼                                  │
                 journal and storage view ◀──────────────┘
 
 A new connection goes to the process that has the fewest, before a byte of it is read. The main process wins a tie,
-because it is the fastest. It also takes the connections that a silent or busy worker cannot.
+because it is the fastest. It also takes the connections that a silent or busy local gateway cannot.
 
-The processes are one region (`frontend.services.region`), which shares locks, signals and activity. A worker has no
-state that must outlive it. Its directory is inside the data directory, and so is encrypted with it.
+The processes are one region (`frontend.services.region`), which shares locks, signals and activity. A local gateway has
+no state that must outlive it. Its directory is inside the data directory, and so is encrypted with it.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from pathlib import Path
 
 from deploy.server.config import MemberSetting
 from deploy.server.data.erasure import load_finished, requested_us
-from deploy.server.data_directory import WORKERS_NAME
+from deploy.server.data_directory import LOCAL_GATEWAYS_NAME
 from deploy.server.monitoring.samples import Samples
 from deploy.server.node.client import Client
 from deploy.server.node.client_tls import certificate_files
 from deploy.server.node.journal_part import JournalPart
+from deploy.server.node.local_gateway_messages import REPORT_SECONDS, Order, Report, Setup, SharedMemory, process_name
+from deploy.server.node.local_gateway_tables import WholeView
 from deploy.server.node.member import Member
 from deploy.server.node.sql_part import SqlPart
-from deploy.server.node.worker_messages import REPORT_SECONDS, Order, Report, Setup, SharedMemory, process_name
-from deploy.server.node.worker_tables import WholeView
 from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
 from journal.configuration import Peer
@@ -45,30 +45,30 @@ from journal.errors import BorealError
 logger = logging.getLogger(__name__)
 
 SILENT_REPORTS = 3
-"""A worker that has missed this many reports gets no new clients."""
+"""A local gateway that has missed this many reports gets no new clients."""
 HUNG_REPORTS = 60
-"""A worker that has missed this many reports is killed. Counting ignores a pause of the main process."""
+"""A local gateway that has missed this many reports is killed. Counting ignores a pause of the main process."""
 START_REPORTS = 120
 """The same before its first report."""
-WORKER_MODULE = "deploy.server.node.worker_process"
+PROCESS_MODULE = "deploy.server.node.local_gateway_process"
 RESTART_SECONDS = (0.1, 30.0)
 """The (first, longest) delay before a restart. It doubles with each failure in a row."""
 HEALTHY_SECONDS = 10.0
-"""A worker that has served for this long ends a series of failures."""
+"""A local gateway that has served for this long ends a series of failures."""
 STOP_SECONDS_MAX = 30.0
-"""How long a worker may take to exit, in addition to `drain_seconds`."""
+"""How long a local gateway may take to exit, in addition to `drain_seconds`."""
 
 
-class WorkerFailed(BorealError):
-    """A worker process could not start with its node."""
+class LocalGatewayFailed(BorealError):
+    """A local gateway could not start with its node."""
 
     sqlstate = "58000"
-    next_step = "The log has the reason. Correct that, or start the node with fewer workers."
+    next_step = "The log has the reason. Correct that, or start the node with fewer processes."
 
 
 @dataclass(eq=False)
-class _Worker:
-    """One worker's place, which is filled by one process after another.
+class _LocalGateway:
+    """One local gateway's place, which is filled by one process after another.
 
     Attributes:
         report: The last one of the current process, or None before its first.
@@ -89,11 +89,11 @@ class _Worker:
         return self.report is not None and self.report.is_ready and self.missed_count < SILENT_REPORTS
 
 
-class WorkerProcesses:
-    """The workers of a node whose SQL part is listening. Create it before the journal part runs.
+class LocalGateways:
+    """The local gateways of a node whose SQL part is listening. Create it before the journal part runs.
 
     Attributes:
-        restarts_count: How many workers have ended while the node was not stopping.
+        restarts_count: How many local gateways have ended while the node was not stopping.
     """
 
     def __init__(self, journal: JournalPart, sql: SqlPart) -> None:
@@ -103,13 +103,13 @@ class WorkerProcesses:
         self._sql = sql
         self._listener = sql.listener
         self._context = context = journal.context
-        self._directory = context.directory / WORKERS_NAME
-        count = context.config.node.workers
-        self._workers = [_Worker(number, self._directory / str(number)) for number in range(1, count)]
+        self._directory = context.directory / LOCAL_GATEWAYS_NAME
+        count = context.config.node.processes
+        self._gateways = [_LocalGateway(number, self._directory / str(number)) for number in range(1, count)]
         self._tasks: list[asyncio.Task[None]] = []
         self._ended_counters: Counter[tuple[str, ...]] = Counter()
         self._is_stopping = False
-        descriptor = os.memfd_create("workers")
+        descriptor = os.memfd_create("local gateways")
         context.closing.callback(os.close, descriptor)
         os.ftruncate(descriptor, SharedMemory.size_bytes(count))
         self._shared_file = Path(f"/proc/{os.getpid()}/fd/{descriptor}")
@@ -122,91 +122,91 @@ class WorkerProcesses:
     # ── starting and stopping ──────────────────────────────────────────────────────────────────────────────────────
 
     async def start(self) -> None:
-        """Start the workers. Wait for them, unless the node lacks a quorum or disk space, which they need to start.
+        """Start the gateways. Wait for them, unless the node lacks a quorum or disk space, which they need to start.
 
         Raises:
-            WorkerFailed: One of them has exited or hung instead.
+            LocalGatewayFailed: One of them has exited or hung instead.
         """
         self._context.closing.callback(self._kill_all)
-        self._tasks = [self._context.spawn(self._supervise(worker)) for worker in self._workers]
+        self._tasks = [self._context.spawn(self._supervise(gateway)) for gateway in self._gateways]
         if self._journal.has_joined and not self._journal.waiting_for:
-            for worker in self._workers:
-                await worker.has_tried.wait()
-                if worker.report is None and self._journal.has_joined:
-                    raise WorkerFailed(f"worker {worker.number} could not start")
+            for gateway in self._gateways:
+                await gateway.has_tried.wait()
+                if gateway.report is None and self._journal.has_joined:
+                    raise LocalGatewayFailed(f"local gateway {gateway.number} could not start")
 
     async def stop(self) -> None:
-        """Drain the workers, and add their statistics to those of this process. Kill any that take too long."""
+        """Drain the local gateways, and add their statistics to those of this process. Kill any that take too long."""
         self._is_stopping = True
-        for worker, task in zip(self._workers, self._tasks, strict=True):
-            if worker.process is None:
+        for gateway, task in zip(self._gateways, self._tasks, strict=True):
+            if gateway.process is None:
                 task.cancel()
             else:
-                worker.process.send_signal(signal.SIGTERM)
+                gateway.process.send_signal(signal.SIGTERM)
         seconds_max = self._context.config.lifecycle.drain_seconds + STOP_SECONDS_MAX
         if (await asyncio.wait(self._tasks, timeout=seconds_max))[1]:
-            logger.warning("killing the workers that have not stopped within %g s", seconds_max)
+            logger.warning("killing the local gateways that have not stopped within %g s", seconds_max)
             self._kill_all()
 
     def _kill_all(self) -> None:
         self._is_stopping = True
         for task in self._tasks:
             task.cancel()
-        for worker in self._workers:
-            if worker.process is not None:
-                worker.process.kill()
+        for gateway in self._gateways:
+            if gateway.process is not None:
+                gateway.process.kill()
 
     def send(self, order: Order) -> None:
-        """Send an order to all workers, which follow it before they get another client."""
-        for worker in self._workers:
-            if worker.process is not None:
-                worker.process.channel.send(order)
+        """Send an order to all local gateways, which follow it before they get another client."""
+        for gateway in self._gateways:
+            if gateway.process is not None:
+                gateway.process.channel.send(order)
 
-    async def _supervise(self, worker: _Worker) -> None:
+    async def _supervise(self, gateway: _LocalGateway) -> None:
         delay_seconds = RESTART_SECONDS[0]
         while True:
             try:
-                served_seconds, ending = await self._run(worker)
+                served_seconds, ending = await self._run(gateway)
             except (OSError, BorealError) as error:
                 served_seconds, ending = 0.0, f"could not be started: {error}"
-            worker.has_tried.set()
-            self._retire(worker)
-            name = process_name(self._journal.name, worker.number)
+            gateway.has_tried.set()
+            self._retire(gateway)
+            name = process_name(self._journal.name, gateway.number)
             await self._journal.revoke_leases(name.__eq__)  # which frees its advisory locks and replication slots
             if self._is_stopping:
                 return
             if served_seconds > HEALTHY_SECONDS:
                 delay_seconds = RESTART_SECONDS[0]
             self.restarts_count += 1
-            logger.warning("worker %d %s; starting it again in %g s", worker.number, ending, delay_seconds)
+            logger.warning("local gateway %d %s; starting it again in %g s", gateway.number, ending, delay_seconds)
             await asyncio.sleep(delay_seconds)
             delay_seconds = min(2 * delay_seconds, RESTART_SECONDS[1])
 
-    async def _run(self, worker: _Worker) -> tuple[float, str]:
+    async def _run(self, gateway: _LocalGateway) -> tuple[float, str]:
         """Run one process until it has exited. Return for how many seconds it has served, and how it ended."""
-        setup = self._setup(worker)
-        process = worker.process = ChildProcess.spawn(PICKLE, WORKER_MODULE, os.getpid())
+        setup = self._setup(gateway)
+        process = gateway.process = ChildProcess.spawn(PICKLE, PROCESS_MODULE, os.getpid())
         process.channel.send(setup)
         started_at = None
-        while worker.missed_count < (START_REPORTS if started_at is None else HUNG_REPORTS):
+        while gateway.missed_count < (START_REPORTS if started_at is None else HUNG_REPORTS):
             try:
                 async with asyncio.timeout(REPORT_SECONDS):
                     report: Report | None = (await process.channel.receive())[0]
             except TimeoutError:
-                worker.missed_count += 1
+                gateway.missed_count += 1
                 continue
             if report is None:
                 break
-            worker.report, worker.missed_count, started_at = report, 0, started_at or time.monotonic()
-            worker.has_tried.set()
-        worker.process, exited = None, asyncio.Event()
+            gateway.report, gateway.missed_count, started_at = report, 0, started_at or time.monotonic()
+            gateway.has_tried.set()
+        gateway.process, exited = None, asyncio.Event()
         process.kill(exited.set)
         await exited.wait()
-        ending = "has hung" if worker.missed_count >= HUNG_REPORTS else f"has exited with status {process.status}"
+        ending = "has hung" if gateway.missed_count >= HUNG_REPORTS else f"has exited with status {process.status}"
         return time.monotonic() - (started_at or time.monotonic()), ending
 
-    def _setup(self, worker: _Worker) -> Setup:
-        config, journal, count = self._context.config, self._journal, len(self._workers) + 1
+    def _setup(self, gateway: _LocalGateway) -> Setup:
+        config, journal, count = self._context.config, self._journal, len(self._gateways) + 1
         node = config.node
         if isinstance(journal, Client):
             main, members = journal.address, node.peers
@@ -217,17 +217,17 @@ class WorkerProcesses:
             members = [main, *node.peers]
         certificate, key = certificate_files(config)  # only this process creates and renews the node's own ones
         config = config.replace(
-            data_directory=str(worker.directory),
+            data_directory=str(gateway.directory),
             node_name=node.name,
             roles=("frontend",),
-            workers=1,
+            processes=1,
             members=(
                 MemberSetting(node.name, main.host, 0),
                 *[each for each in node.members if each.name != node.name],
             ),
             peer_tls=node.peer_tls if node.members else "off",
             peer_host=main.host,
-            peer_port=0 if node.members else worker.number,  # any free port, or a socket of the `LocalNetwork`
+            peer_port=0 if node.members else gateway.number,  # any free port, or a socket of the `LocalNetwork`
             pg_port=self._sql.port,
             tls_certificate_file=certificate,
             tls_key_file=key,
@@ -235,7 +235,7 @@ class WorkerProcesses:
             kms_key="",
         )
         return Setup(
-            worker.number,
+            gateway.number,
             count,
             config,
             members,
@@ -247,26 +247,26 @@ class WorkerProcesses:
             self._sql.services.backend.node_id,
         )
 
-    def _retire(self, worker: _Worker) -> None:
+    def _retire(self, gateway: _LocalGateway) -> None:
         """Keep the counters of a process that has exited, and delete its files."""
-        if worker.report is not None:
-            self._ended_counters.update(worker.report.counters)
-        worker.report, worker.missed_count, worker.sent_count = None, 0, 0
-        self._shared.sessions[worker.number] = self._shared.balances[worker.number] = 0
+        if gateway.report is not None:
+            self._ended_counters.update(gateway.report.counters)
+        gateway.report, gateway.missed_count, gateway.sent_count = None, 0, 0
+        self._shared.sessions[gateway.number] = self._shared.balances[gateway.number] = 0
         # The texts of its statements may be what this process has just erased.
-        if load_finished(worker.directory).erased_us >= requested_us(self._sql.services.view):
-            self._sql.load_statistics(worker.directory)
-        shutil.rmtree(worker.directory, ignore_errors=True)  # its forked workers may still be exiting
+        if load_finished(gateway.directory).erased_us >= requested_us(self._sql.services.view):
+            self._sql.load_statistics(gateway.directory)
+        shutil.rmtree(gateway.directory, ignore_errors=True)  # its forked workers may still be exiting
 
     # ── clients and metrics ────────────────────────────────────────────────────────────────────────────────────────
 
     def _hand_over(self, accepted: socket.socket) -> bool:
-        """Send a new connection to a worker, or return False if this process should serve it."""
+        """Send a new connection to a local gateway, or return False if this process should serve it."""
         own_load, balances = self._own_load(), self._shared.balances
-        loads = {each: each.sent_count + balances[each.number] for each in self._workers if each.is_serving}
-        for worker in sorted(loads, key=loads.__getitem__):
-            if loads[worker] < own_load and worker.process and worker.process.channel.offer("client", accepted):
-                worker.sent_count += 1
+        loads = {each: each.sent_count + balances[each.number] for each in self._gateways if each.is_serving}
+        for gateway in sorted(loads, key=loads.__getitem__):
+            if loads[gateway] < own_load and gateway.process and gateway.process.channel.offer("client", accepted):
+                gateway.sent_count += 1
                 return True
         return False
 
@@ -275,10 +275,10 @@ class WorkerProcesses:
 
     @property
     def missing(self) -> list[int]:
-        """Return the numbers of the workers that take no new clients."""
-        return [worker.number for worker in self._workers if not worker.is_serving]
+        """Return the numbers of the local gateways that take no new clients."""
+        return [gateway.number for gateway in self._gateways if not gateway.is_serving]
 
     def samples(self) -> list[Samples]:
-        """Return the workers' last metrics, with the counters of those that have ended, so that no counter falls."""
-        reports = [worker.report for worker in self._workers if worker.report is not None]
+        """Return the gateways' last metrics, with the counters of those that have ended, so that no counter falls."""
+        reports = [gateway.report for gateway in self._gateways if gateway.report is not None]
         return [self._ended_counters, *[part for each in reports for part in (each.counters, each.gauges)]]

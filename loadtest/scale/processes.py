@@ -1,7 +1,7 @@
-"""Throughput of one node with more and more `workers`, each process with the same CPU quota, which stands for a core.
+"""Throughput of one node with more and more `processes`, each process with the same CPU quota, which stands for a core.
 
-All clients use the node's one port. `cached reads` and `computation` use 1,000 rows, which the workers soon have in
-their caches. The built-in scripts use a million, so the main process answers nearly every read.
+All clients use the node's one port. `cached reads` and `computation` use 1,000 rows, which the local gateways soon have
+in their caches. The built-in scripts use a million, so the main process answers nearly every read.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ SCRIPTS = {
 def run(counts: Sequence[int], quota: float, clients: int, seconds: int) -> bool:
     """Print the results, and return True. A failed transaction raises SystemExit."""
     print(f"{quota:g} of a core for each process, {clients} clients in all; µs of CPU time per transaction")
-    print(f"{'':13} {'workers':>7} {'tps':>6} {'ratio':>5} {'main':>6} {'others':>6}")
+    print(f"{'processes':>21} {'tps':>6} {'ratio':>5} {'main':>6} {'others':>6}")
     first: dict[str, float] = {}
     with limited({os.getpid(): None}), tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary:
         for count in counts:
             # Polling would use up the quota.
-            node = Node(Path(temporary, "data"), {"workers": str(count), "busy_poll_us": "0"}, 0, START)
+            node = Node(Path(temporary, "data"), {"processes": str(count), "busy_poll_us": "0"}, 0, START)
             with ExitStack() as stack:
                 node.start()
                 stack.callback(node.stop)
@@ -66,19 +66,19 @@ def run(counts: Sequence[int], quota: float, clients: int, seconds: int) -> bool
 
 
 def measure(node: Node, script: Sequence[str], quota: float, clients: int, seconds: int) -> tuple[float, float, float]:
-    """Return (transactions per second, µs of CPU time for each in the main process, the same in all workers)."""
-    workers = [
-        int(each.name) for each in process_tree(node.pid) if b"worker_process" in (each / "cmdline").read_bytes()
+    """Return (transactions per second, µs of CPU time for each in the main process, the same in all local gateways)."""
+    gateways = [
+        int(each.name) for each in process_tree(node.pid) if b"local_gateway_process" in (each / "cmdline").read_bytes()
     ]
     options = ["-n", *script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", node.url]
 
     def sample() -> tuple[float, float, float]:
-        others = sum(map(cpu_time_seconds, workers))
+        others = sum(map(cpu_time_seconds, gateways))
         return time.time(), cpu_time_seconds(node.pid) - others, others
 
     with (
-        limited(dict.fromkeys([node.pid, *workers], quota)),
+        limited(dict.fromkeys([node.pid, *gateways], quota)),
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as pgbench,
     ):
         time.sleep(WARM_UP_SECONDS)

@@ -1,4 +1,4 @@
-"""The main process as the only storage node of its workers. It answers their reads from its own storage view."""
+"""The main process as the only storage node of its local gateways. It answers their reads from its own storage view."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Hashable, Sequence
 
 from deploy.server.node.journal_part import JournalPart
-from deploy.server.node.worker_messages import SharedMemory
+from deploy.server.node.local_gateway_messages import SharedMemory
 from journal.configuration import Peer
 from journal.errors import CorruptData
 from journal.event import Event
@@ -16,7 +16,7 @@ from storage.view import StorageView
 
 
 def one_range(main: Peer, region: str) -> RangeMap:
-    """Return a worker's range map. It is not in the journal, so nothing remains of it when the node stops."""
+    """Return a local gateway's range map. It is not in the journal, so nothing remains of it when the node stops."""
     record = StorageNodeRecord(main.name, region, main.host, main.port)
     return RangeMap([KeyRange(FIRST_KEY, END_KEY, (RangeReplica(main.name, "serving"),))], [record])
 
@@ -24,10 +24,11 @@ def one_range(main: Peer, region: str) -> RangeMap:
 class WholeView:
     """Implements `storage.ranges.read_server.Replicas`, and serves reads until the node stops.
 
-    Create it after the SQL part, and before the journal part runs: it adds the workers' snapshots to the node's own.
+    Create it after the SQL part, and before the journal part runs: it adds the local gateways' snapshots to the node's
+    own.
     """
 
-    room_bytes = sys.maxsize  # the journal refuses writes when the disk is full, as it does without workers
+    room_bytes = sys.maxsize  # the journal refuses writes when the disk is full, as it does without local gateways
 
     def __init__(self, journal: JournalPart, shared: SharedMemory) -> None:
         assert journal.view is not None

@@ -1,4 +1,4 @@
-"""A worker process: a stateless gateway that opens no port for clients, and gets them from the main process."""
+"""A local gateway: a stateless gateway that opens no port for clients, and gets them from the main process."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import sys
 
 import uvloop
 
-from deploy.server.monitoring.metrics import worker_samples
+from deploy.server.monitoring.metrics import local_gateway_samples
 from deploy.server.node.exit_status import EXIT_FAILURE
+from deploy.server.node.local_gateway_messages import REPORT_SECONDS, Report, Setup, SharedMemory
 from deploy.server.node.process import prepare_process, tune_garbage_collection
 from deploy.server.node.server import Node
-from deploy.server.node.worker_messages import REPORT_SECONDS, Report, Setup, SharedMemory
 from frontend.offload.channel import PICKLE, Channel
 from journal.errors import BorealError
 
@@ -22,21 +22,21 @@ logger = logging.getLogger(__name__)
 
 
 def main(parent: int) -> None:
-    """Run a worker of the process `parent` until SIGTERM or a fatal error, and exit."""
+    """Run a local gateway of the process `parent` until SIGTERM or a fatal error, and exit."""
     from journal.system.linux import exit_with_parent
 
     exit_with_parent(parent)
     channel = Channel.to_parent(PICKLE)
     setup: Setup = channel.read()[0]
     channel.socket.setblocking(False)
-    prepare_process(setup.config, worker=setup.number)
+    prepare_process(setup.config, local_gateway=setup.number)
     status = uvloop.run(_run(setup, channel))
-    channel.socket.detach()  # the main process kills a worker whose channel is closed, and would not learn its status
+    channel.socket.detach()  # the main process kills a gateway whose channel is closed, and would not learn its status
     sys.exit(status)
 
 
 async def _run(setup: Setup, channel: Channel) -> int:
-    node, loop = Node(setup.config, worker=setup), asyncio.get_running_loop()
+    node, loop = Node(setup.config, local_gateway=setup), asyncio.get_running_loop()
     try:
         await node.start()
     except (BorealError, OSError) as error:
@@ -45,20 +45,20 @@ async def _run(setup: Setup, channel: Channel) -> int:
     tune_garbage_collection()
     loop.add_signal_handler(signal.SIGTERM, node.stopped.set)
     loop.add_signal_handler(signal.SIGHUP, node.reload)
-    worker = _Worker(node, setup, channel)
+    local_gateway = _LocalGateway(node, setup, channel)
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(worker.follow_orders()), group.create_task(worker.keep_reporting())]
+        tasks = [group.create_task(local_gateway.follow_orders()), group.create_task(local_gateway.keep_reporting())]
         await node.stopped.wait()
         if node.fatal is None:
-            worker.report()  # so that no more clients come
+            local_gateway.report()  # so that no more clients come
             await node.stop()
         for task in tasks:
             task.cancel()
     return 0 if node.fatal is None else EXIT_FAILURE
 
 
-class _Worker:
-    """A started worker's end of the channel to the main process."""
+class _LocalGateway:
+    """A started local gateway's end of the channel to the main process."""
 
     def __init__(self, node: Node, setup: Setup, channel: Channel) -> None:
         assert node.listener is not None
@@ -110,4 +110,4 @@ class _Worker:
         """Send the state and the metrics, unless the main process has not read the earlier ones."""
         node = self._node
         self._share_count(len(self._listener.connections))  # failed logins have not updated it
-        self._channel.offer(Report(node.is_ready and not node.stopped.is_set(), *worker_samples(node)))
+        self._channel.offer(Report(node.is_ready and not node.stopped.is_set(), *local_gateway_samples(node)))
