@@ -19,7 +19,7 @@ from storage import optimizations
 from tests.fork_server import ForkedProcess
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.tiers import FUZZ, SCALE_OUT, SEED, WORKERS
+from tests.tiers import FUZZ, LOCAL_GATEWAY, SCALE_OUT, SEED
 
 optimizations.check_plans = True
 gc.set_threshold(50_000, 20, 50)  # The defaults slow down imports and simulations.
@@ -46,7 +46,7 @@ def _start_order(item: pytest.Item) -> tuple[bool, bool, int]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Run each file in one worker, where its tests share their nodes. Leave out those for another kind of node."""
-    if SCALE_OUT or WORKERS:
+    if SCALE_OUT or LOCAL_GATEWAY:
         items[:] = [item for item in items if not item.get_closest_marker("needs_full_node")]
     for item in items:
         if is_hypothesis_test(getattr(item, "obj", None)):

@@ -41,7 +41,7 @@ PARTS = {
     "products": Part("tests/products", "release", 2),
     "ci": Part("tests", "not release"),
     "gateways": Part("tests/compat tests/metamorphic tests/frontend", "not release", 3, "SCALE_OUT"),
-    "workers": Part("tests/compat", "not release", 3, "WITH_WORKERS"),
+    "local-gateway": Part("tests/compat", "not release", 3, "LOCAL_GATEWAY"),
     "portable": Part("tests/compat", "not release", 3, "PORTABLE"),
 }
 

@@ -5,8 +5,7 @@ transcript records in session order the results of the statements that finished 
 Blocking is detected with pg_blocking_pids, so the tests do not depend on timing.
 
 Further cases are generated at random. Steps run on PostgreSQL one at a time, each in a session that is not blocked.
-Boreal must then give the same transcript and end with the same table contents. `make fuzz` generates several
-thousand cases.
+Boreal must then give the same transcript and end with the same table contents. `make fuzz` generates new cases.
 """
 
 from __future__ import annotations
