@@ -92,6 +92,7 @@ nav:
       - CHANGELOG.md
       - CONTRIBUTING.md
       - SECURITY.md
+      - docs/guides/advisory.md
 
 # The Markdown files next to the code are reached through links.
 not_in_nav: |
