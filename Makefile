@@ -1,9 +1,13 @@
-# `make run` and `make test` need only Python 3.11, make and git, and install everything else.
+# `make run` and `make test` need only Python 3.11 to 3.14, make and git, and install everything else.
 # Prefer the distribution's Python. It is built with profile-guided optimization, unlike many builds from version
 # managers, and runs up to 1.2 times as many transactions per second (docs/internals/experiments.md).
-USABLE := import ensurepip, sys; sys.exit(sys.version_info < (3, 11))
-PYTHON ?= $(or $(shell for each in /usr/bin/python3 python3; do \
-	$$each -c '$(USABLE)' 2>/dev/null && echo $$each && break; done),python3)
+PYTHONS := 3.14 3.13 3.12 3.11
+PYTHON ?= /usr/bin/python3 python3 $(addprefix python,$(PYTHONS))
+USABLE := import ensurepip, sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(PYTHONS)".split())
+NO_PYTHON := Boreal needs Python $(lastword $(PYTHONS)) to $(firstword $(PYTHONS)) with its venv module (python3-venv \
+	on Debian), so install one with your package manager or with "uv python install $(firstword $(PYTHONS))", and run \
+	make again
+first_usable = $(shell for each in $(1); do $$each -c '$(USABLE)' 2>/dev/null && echo $$each && break; done)
 VENV := .venv
 BIN := $(VENV)/bin
 
@@ -13,25 +17,43 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run check test pytest lint docs soak hosts benchmarks clean
 
-$(VENV)/.run-ready: pyproject.toml
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/pip install -q -e .
+# An environment is replaced if its interpreter is gone or unsupported.
+CREATE_VENV = $(if $(call first_usable,$(BIN)/python),,\
+	$(or $(call first_usable,$(PYTHON)),$(error $(NO_PYTHON))) -m venv --clear $(VENV))
+
+# Older versions of pip apply the first variable to build backends too. Newer ones need the second.
+LOCK := deploy/constraints.txt
+PIP_INSTALL := PIP_CONSTRAINT=$(LOCK) PIP_BUILD_CONSTRAINT=$(LOCK) $(BIN)/pip install -q
+
+$(VENV)/.run-ready: pyproject.toml $(LOCK)
+	$(CREATE_VENV)
+	$(PIP_INSTALL) -e .
 	touch $@
 
 # uv is faster than pip, but does not read pip's configuration. To use an index other than PyPI, set
 # UV_DEFAULT_INDEX, or run `make test UV=false`, which leaves the installation to pip.
-UV := $(BIN)/pip install -q uv && $(BIN)/uv
-$(VENV)/.test-ready: pyproject.toml
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(UV) pip install -q --python $(VENV) -e '.[test]' || $(BIN)/pip install -q --no-compile -e '.[test]'
+UV := $(PIP_INSTALL) uv && $(BIN)/uv
+$(VENV)/.test-ready $(VENV)/.release-ready $(VENV)/.load-ready: $(VENV)/.%-ready: pyproject.toml $(LOCK)
+	$(CREATE_VENV)
+	$(UV) pip install -q --python $(VENV) -c $(LOCK) -b $(LOCK) -e '.[$*]' || $(PIP_INSTALL) --no-compile -e '.[$*]'
 	touch $@
+
+# Locks the newest versions that pyproject.toml allows. `make lock UPGRADE=` changes only those that it must.
+UPGRADE := --upgrade
+.PHONY: lock
+lock:
+	$(CREATE_VENV)
+	$(UV) pip compile -q pyproject.toml --all-extras --group build --universal --python-version $(lastword $(PYTHONS)) \
+		--no-annotate --custom-compile-command 'make lock' $(UPGRADE) -o $(LOCK)
 
 run: $(VENV)/.run-ready
 	$(BIN)/boreal start
 
 # Builds the documentation site into build/site. A broken link in any Markdown file of the repository fails the build.
+# So does a changelog fragment of an unknown kind.
 docs: $(VENV)/.test-ready
 	$(BIN)/mkdocs build --strict
+	$(BIN)/towncrier build --draft --version next > /dev/null
 
 lint: docs
 	$(BIN)/ruff check .
@@ -58,19 +80,16 @@ pytest: $(VENV)/.test-ready
 	$(BIN)/python -m pytest -n 5 --dist loadgroup --no-loadscope-reorder --ignore=tests/hosts
 
 # Runs for many hours. `make soak PARTS="frontend cluster"` runs only those parts of tests/soak_parts.py.
-soak: $(VENV)/.test-ready
-	$(BIN)/pip install -q --no-compile -e '.[soak]'
+soak: $(VENV)/.release-ready
 	$(BIN)/python -m tests.soak_parts $(PARTS)
 
 # Test installation, upgrade and replacement on hosts with systemd and sshd (docs/guides/fleet.md). This needs
 # root and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.
-hosts: $(VENV)/.test-ready
-	$(BIN)/pip install -q --no-compile -e '.[soak]'
+hosts: $(VENV)/.release-ready
 	$(BIN)/python -m pytest tests/hosts
 
 # Measure Boreal and PostgreSQL, and rewrite docs/reference/benchmarks.md. Needs an idle machine and a clean tree.
-benchmarks: $(VENV)/.run-ready
-	$(BIN)/pip install -q -e '.[load]'
+benchmarks: $(VENV)/.load-ready
 	$(BIN)/python -m loadtest.report
 
 clean:

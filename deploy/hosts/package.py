@@ -3,7 +3,7 @@
     boreal-0.1.0-1a2b3c4d.tar.gz
       package.json                            metadata
       lib/python3.11/site-packages/…          Boreal and its dependencies
-      systemd → …/deploy/hosts/systemd              the units
+      systemd → …/deploy/hosts/systemd        the units
       bin/python3 → /usr/bin/python3.11       the host's interpreter
       bin/boreal                              the command
       bin/activate                            makes this the active release
@@ -13,7 +13,8 @@ archive is unpacked into its own directory under /opt/boreal/releases, and the s
 active release. A rollback only changes that symlink.
 
 Boreal itself is copied from the running installation, whether that is a checkout or an installed wheel. A release has
-its own site-packages, so the server's packages are at the top level there and need no launcher.
+its own site-packages, so the server's packages are at the top level there and need no launcher. The dependencies have
+the versions in deploy/constraints.txt, whichever are installed locally.
 
 The name includes a digest of the sources and of all dependency versions, so identical contents get the same name.
 """
@@ -37,12 +38,13 @@ import msgspec
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from deploy import VERSION
+from deploy import COMMIT_FILE, VERSION, commit
 from journal.errors import BorealError
 
 SOURCE = Path(__file__).parent.parent.parent
 """The directory that contains the server's packages: a checkout, or `boreal/_server` of an installed wheel."""
 DISTRIBUTION = "boreal-db"
+LOCK = Path("deploy/constraints.txt")
 ABOUT = "package.json"
 RELEASES = "/opt/boreal/releases"
 CURRENT = "/opt/boreal/current"
@@ -109,10 +111,10 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
     """Build a package of the running Boreal into `directory`, unless it already exists, and return its path.
 
     Args:
-        further: Names of other installed Python packages to include, such as the client of a KMS.
+        further: Names of other Python packages to include, such as the client of a KMS.
 
     Raises:
-        PackageError: Boreal or a dependency is not installed, or pip failed. The message includes pip's output.
+        PackageError: Boreal or a further package that is not locked is not installed, or pip failed.
     """
     requirements, sources = _requirements(further), _sources()
     name = f"{VERSION}-{_digest(sources, requirements)}"
@@ -127,6 +129,7 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
         for path, content in sources.items():
             (own / path).parent.mkdir(parents=True, exist_ok=True)
             (own / path).write_bytes(content)
+        (own / COMMIT_FILE).write_text(commit())
         _compile(own)
         (tree / "bin").mkdir(parents=True)
         (tree / "bin" / "python3").symlink_to(f"/usr/bin/python{_PYTHON}")
@@ -149,7 +152,7 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
 
 def _libraries(directory: Path, requirements: list[str]) -> Path:
     """Install Boreal's dependencies into a directory that later builds reuse, and return that directory."""
-    made = directory / f"libraries-{_digest({}, requirements)}"
+    made = directory / f"libraries-{_digest({LOCK: (SOURCE / LOCK).read_bytes()}, requirements)}"
     if not made.exists():
         partial = made.with_suffix(".partial")
         shutil.rmtree(partial, ignore_errors=True)
@@ -160,14 +163,16 @@ def _libraries(directory: Path, requirements: list[str]) -> Path:
 
 
 def _install(directory: Path, requirements: list[str]) -> None:
-    """Install exactly `requirements` into `directory` with pip."""
+    """Install `requirements` and their dependencies into `directory` with pip, in the locked versions."""
     with tempfile.TemporaryDirectory() as temporary:
         python = sys.executable
         if importlib.util.find_spec("pip") is None:  # uv creates environments without pip
             _run(python, "venv", temporary)
             python = f"{temporary}/bin/python"
-        options = ("--quiet", "--disable-pip-version-check", "--no-compile", "--no-deps")
-        _run(python, "pip", "install", *options, "--target", str(directory), *requirements)
+        options = ("--quiet", "--disable-pip-version-check", "--no-compile")
+        lock = (SOURCE / LOCK).absolute().as_uri()  # pip splits these variables at spaces
+        locked = {"PIP_CONSTRAINT": lock, "PIP_BUILD_CONSTRAINT": lock}
+        _run(python, "pip", "install", *options, "--target", str(directory), *requirements, **locked)
 
 
 def _compile(directory: Path) -> None:
@@ -208,42 +213,27 @@ def prune_script(*kept: str) -> str:
 
 
 def _requirements(further: Collection[str] = ()) -> list[str]:
-    """List the dependencies of Boreal and its `backup` extra, pinned to the locally installed versions.
+    """List the direct dependencies of Boreal and of its extras `analytics` and `backup`, and `further`.
 
-    Pinning gives the hosts the versions that were tested. The extra need not be installed locally. In that case pip
-    picks its versions; it has no dependencies beyond Boreal's own.
+    A further package that the lock file lacks is pinned to the locally installed version.
     """
     if not any(importlib.metadata.distributions(name=DISTRIBUTION)):
         raise PackageError(
             f"{DISTRIBUTION} is not installed in this Python environment; install it with pip, or use --package with a "
             "package built elsewhere"
         )
-    found: dict[str, str] = {}
-    looking = [(DISTRIBUTION, "analytics"), (DISTRIBUTION, "backup")]
-    for name in further:
+    found = set()
+    for requirement in map(Requirement, importlib.metadata.requires(DISTRIBUTION) or ()):
+        marker, requirement.marker = requirement.marker, None
+        if marker is None or any(marker.evaluate({"extra": extra}) for extra in ("analytics", "backup")):
+            found.add(str(requirement))
+    locked = {line.partition("==")[0] for line in (SOURCE / LOCK).read_text("utf-8").splitlines()}
+    for name in map(canonicalize_name, further):
         try:
-            found[canonicalize_name(name)] = f"=={importlib.metadata.version(name)}"
+            found.add(name if name in locked else f"{name}=={importlib.metadata.version(name)}")
         except importlib.metadata.PackageNotFoundError as error:
             raise PackageError(f"the hosts need {name}, which is not installed here: pip install {name}") from error
-        looking.append((name, ""))
-    while looking:
-        name, extra = looking.pop()
-        for line in importlib.metadata.requires(name) or ():
-            requirement = Requirement(line)
-            wanted, marker = canonicalize_name(requirement.name), requirement.marker
-            if wanted in found or (marker is not None and not marker.evaluate({"extra": extra})):
-                continue
-            try:
-                found[wanted] = f"=={importlib.metadata.version(wanted)}"
-            except importlib.metadata.PackageNotFoundError as error:
-                if marker is None or marker.evaluate({"extra": ""}):
-                    raise PackageError(
-                        f"{wanted} is not installed here; run `make run` or pip install first"
-                    ) from error
-                found[wanted] = str(requirement.specifier)
-            else:
-                looking.append((wanted, ""))
-    return [name + version for name, version in sorted(found.items())]
+    return sorted(found)
 
 
 def _digest(sources: dict[Path, bytes], requirements: list[str]) -> str:
@@ -261,14 +251,16 @@ def _sources() -> dict[Path, bytes]:
         for folder in _FOLDERS
         for path in sorted((SOURCE / folder).rglob("*"))
         if path.is_file()
+        and path != SOURCE / COMMIT_FILE
         and path.suffix not in (".pyc", ".md")
         and not path.is_relative_to(SOURCE / "deploy/tools/launcher")
     }
 
 
-def _run(python: str, module: str, *arguments: str) -> None:
+def _run(python: str, module: str, *arguments: str, **variables: str) -> None:
     """Run a module, without importing from the working directory. Raise PackageError with its output if it fails."""
-    done = subprocess.run([python, "-P", "-m", module, *arguments], capture_output=True, text=True, check=False)
+    command = [python, "-P", "-m", module, *arguments]
+    done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
     if done.returncode:
         raise PackageError(f"python -m {module} failed: {(done.stderr or done.stdout).strip()}")
 

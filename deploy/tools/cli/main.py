@@ -22,7 +22,7 @@ import msgspec
 import sdnotify
 from click.core import ParameterSource
 
-from deploy import VERSION
+from deploy import VERSION, commit
 from deploy.server import config as configuration
 from deploy.server import logs
 from deploy.server.admin.api import NoNode, fetch_node_state, keep_awake
@@ -98,8 +98,22 @@ class _Commands(click.Group):
         return super().get_command(ctx, cmd_name)
 
 
+def _show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
+    """Print the version and exit. `click.version_option` would need the commit at the start of every command."""
+    if wanted and not context.resilient_parsing:
+        click.echo(f"boreal, version {VERSION} (commit {commit()})")
+        context.exit()
+
+
 @click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(VERSION, prog_name="boreal")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_version,
+    help="Show the version and exit.",
+)
 def main() -> None:
     """Boreal: an active-active distributed SQL database that speaks the PostgreSQL protocol.
 

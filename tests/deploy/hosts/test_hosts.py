@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
+from packaging.requirements import Requirement
 
 from deploy.control.service.settings import ServiceSettings
 from deploy.hosts import package
@@ -80,6 +81,6 @@ def test_hint_for_ssh_needs_no_ssh(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert "hosts logs" not in failure.value.next_step
 
 
-def test_the_package_has_the_extras_and_a_client_with_its_dependencies() -> None:
-    names = {each.partition("=")[0] for each in package._requirements(["boto3"])}
-    assert {"duckdb", "obstore", "pyrage", "boto3", "botocore"} <= names
+def test_the_package_has_the_extras_and_a_client() -> None:
+    names = {Requirement(each).name for each in package._requirements(["boto3"])}
+    assert {"duckdb", "obstore", "pyrage", "boto3"} <= names

@@ -13,11 +13,13 @@ import sysconfig
 import tarfile
 import venv
 import zipfile
+from importlib.metadata import distributions
 from pathlib import Path
 
 import pytest
+from packaging.utils import canonicalize_name
 
-from deploy import VERSION
+from deploy import COMMIT_FILE, VERSION, commit
 from deploy.hosts import package
 from loadtest.target import foreign_environment
 from tests.soak import soak
@@ -112,7 +114,7 @@ def test_contents(wheel: Path) -> None:
     assert {name.partition("/")[0] for name in names} == {"boreal", f"boreal_db-{VERSION}.dist-info"}
     server = {Path(name).relative_to("boreal/_server") for name in names if name.startswith("boreal/_server/")}
     assert {path.parts[0] for path in server} == {"journal", "storage", "frontend", "deploy"}
-    assert server == set(package._sources())
+    assert server == {*package._sources(), package.LOCK, Path(COMMIT_FILE)}
     assert {"boreal/py.typed", "boreal/_server/deploy/hosts/systemd/boreal.service"} <= names
     assert {Path("frontend/http/console", name) for name in ("index.html", "main.js", "vendor/LICENSES.txt")} <= server
 
@@ -127,7 +129,7 @@ def test_commands_in_a_project_with_the_same_package_names(scripts: Path, projec
     assert VERSION in run(scripts / "python", "-m", "boreal", "--version", cwd=project)
     (project / "deploy/__init__.py").touch()
     assert VERSION in run(scripts / "python", "-m", "boreal", "--version", cwd=project)
-    assert VERSION in run(scripts / "boreal", "--version", cwd=project)
+    assert f"{VERSION} (commit {commit()})" in run(scripts / "boreal", "--version", cwd=project)
 
 
 @soak
@@ -145,3 +147,18 @@ def test_a_cluster_in_a_project_with_the_same_package_names(scripts: Path, proje
             cluster.send_signal(signal.SIGINT)
             cluster.communicate()
     assert cluster.returncode == 0
+
+
+@soak
+def test_a_host_package_has_the_locked_versions_and_the_commit(scripts: Path, tmp_path: Path) -> None:
+    """Unlike the other tests, this one needs a package index."""
+    run(scripts / "boreal", "hosts", "package", "--with", "boto3", tmp_path, cwd=tmp_path)
+    (archive,) = tmp_path.glob("*.tar.gz")
+    with tarfile.open(archive) as tar:
+        tar.extractall(tmp_path / "unpacked", (each for each in tar if each.isfile()))
+    (libraries,) = tmp_path.glob("unpacked/*/lib/*/site-packages")
+    versions = {canonicalize_name(each.name): each.version for each in distributions(path=[str(libraries)])}
+    assert {"duckdb", "obstore", "pyrage", "boto3", "botocore"} <= versions.keys()
+    locked = set((ROOT / package.LOCK).read_text().split())
+    assert {f"{name}=={version}" for name, version in versions.items()} <= locked
+    assert commit() in run(sys.executable, "-S", "-m", "deploy.cli", "--version", cwd=libraries)

@@ -1,0 +1,55 @@
+"""Tests that the lock file satisfies pyproject.toml, and that the supported Python versions agree everywhere.
+
+Method: evaluate the markers of both files for each version and system, without a network. After a change to the
+dependencies, run `make lock UPGRADE=`.
+"""
+
+import tomllib
+from itertools import chain
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
+from packaging.utils import canonicalize_name
+
+from deploy.hosts.package import DISTRIBUTION, LOCK, SOURCE
+
+PYPROJECT = tomllib.loads((SOURCE / "pyproject.toml").read_text("utf-8"))
+PROJECT = PYPROJECT["project"]
+PYTHONS = list(SpecifierSet(PROJECT["requires-python"]).filter(f"3.{minor}" for minor in range(100)))
+
+
+def applicable(lines: list[str], python: str, system: str) -> list[Requirement]:
+    environment = {"python_version": python, "python_full_version": f"{python}.0", "sys_platform": system}
+    requirements = [Requirement(line) for line in lines if not line.startswith(("#", DISTRIBUTION))]
+    return [each for each in requirements if each.marker is None or each.marker.evaluate(environment)]
+
+
+@pytest.mark.parametrize("system", ["linux", "darwin"])
+@pytest.mark.parametrize("python", PYTHONS)
+def test_every_requirement_has_one_locked_version(python: str, system: str) -> None:
+    locked = {}
+    for each in applicable((SOURCE / LOCK).read_text("utf-8").splitlines(), python, system):
+        (pin,) = each.specifier
+        assert pin.operator == "=="
+        assert each.name not in locked
+        locked[each.name] = pin.version
+    declared = chain(
+        PYPROJECT["build-system"]["requires"],
+        PYPROJECT["dependency-groups"]["build"],
+        PROJECT["dependencies"],
+        *PROJECT["optional-dependencies"].values(),
+    )
+    for each in applicable(list(declared), python, system):
+        assert each.specifier.contains(locked[canonicalize_name(each.name)], prereleases=True), each
+
+
+def test_python_versions_agree() -> None:
+    assert [each.split()[-1] for each in PROJECT["classifiers"] if ":: Python ::" in each] == PYTHONS
+    for name, text in {
+        "Makefile": f"PYTHONS := {' '.join(reversed(PYTHONS))}\n",
+        ".github/workflows/test.yml": f'python: ["{PYTHONS[0]}", "{PYTHONS[-1]}"]',
+        "README.md": f"Python {PYTHONS[0]} to {PYTHONS[-1]}",
+        "docs/guides/install.md": f"Python {PYTHONS[0]} to {PYTHONS[-1]}",
+    }.items():
+        assert text in (SOURCE / name).read_text("utf-8"), name
