@@ -14,9 +14,9 @@ from storage.ranges import placement, placer
 from storage.ranges.range_map import RangeMap
 
 
-def _next_map(current: RangeMap, reports: Any, lost: Any, limits: Any, history: Any, *, may_merge: bool) -> Any:
+def _next_map(current: RangeMap, reports: Any, lost: Any, limits: Any, history: Any) -> Any:
     limits = limits._replace(range_bytes_max=limits.range_bytes_max << max(len(current.ranges) - 4, 0))
-    return placement.next_map(current, reports, lost, limits, history, may_merge=may_merge)
+    return placement.next_map(current, reports, lost, limits, history)
 
 
 if __name__ == "__main__":

@@ -29,8 +29,8 @@ from tests.portable import PORTABLE
 from tests.stopwatch import stopwatch
 
 CHECKOUT = Path(__file__).parent.parent
-OLDEST_PEER = "ce78f744"
-"""The first commit with the current `PROTOCOL_VERSION`, from which rolling upgrades are tested."""
+NEXT_RELEASE = "tests.next_release"
+"""The `Server.module` to which rolling upgrades are tested."""
 READY_SECONDS_MAX = 30.0
 LIBRARIES = "aiohttp.web, sqlglot, uvloop, rocksdict, msgspec, cryptography.x509, prometheus_client, click, pysyncobj"
 LIBRARIES_SECONDS = 0.4

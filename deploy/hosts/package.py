@@ -39,6 +39,7 @@ from packaging.utils import canonicalize_name
 
 from deploy import VERSION
 from journal.errors import BorealError
+from journal.raft.transport import PROTOCOL_VERSION
 
 SOURCE = Path(__file__).parent.parent.parent
 """The directory that contains the server's packages: a checkout, or `boreal/_server` of an installed wheel."""
@@ -96,6 +97,7 @@ class Package(msgspec.Struct, frozen=True):
         python: Python version required in the host's /usr/bin, such as 3.11.
         machine: CPU architecture, such as x86_64.
         libc: Oldest glibc version that supports everything in the package.
+        protocol: Its `PROTOCOL_VERSION`, or 0 if the package does not state it.
     """
 
     name: str
@@ -103,6 +105,7 @@ class Package(msgspec.Struct, frozen=True):
     python: str
     machine: str
     libc: str
+    protocol: int = 0
 
 
 def build(directory: Path, further: Collection[str] = ()) -> Path:
@@ -135,7 +138,7 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
             (tree / "bin" / command).chmod(0o755)
         (tree / "systemd").symlink_to(f"{_PACKAGES}/deploy/hosts/systemd")
         (tree / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
-        about = Package(name, VERSION, _PYTHON, platform.machine(), _libc(libraries))
+        about = Package(name, VERSION, _PYTHON, platform.machine(), _libc(libraries), PROTOCOL_VERSION)
         (tree / ABOUT).write_bytes(msgspec.json.encode(about))
         partial = Path(temporary) / archive.name
         with tarfile.open(partial, "w:gz", compresslevel=1) as tar:

@@ -22,17 +22,19 @@ from deploy.control.fleet.commands import FleetStatus, HostStatus
 from deploy.control.service.settings import FLEET_KEY_NAME, ServiceSettings
 from deploy.hosts.checks import Facts, Finding, check_host, fetch_facts
 from deploy.hosts.inventory import CONFIGURATION, DIRECTORY, Inventory
-from deploy.hosts.package import RELEASES, describe, prune_script, unpack_script
+from deploy.hosts.package import ABOUT, CURRENT, RELEASES, Package, describe, prune_script, unpack_script
 from deploy.hosts.remote import UNIT, Remote, RemoteError, Remotes, RolloutError
 from deploy.server import client_environment
 from deploy.server.certificates import LocalTls
 from journal.durable_files import replace_file
+from journal.raft.transport import FULL_STOP
 
 STALLED_SECONDS_MAX = 300
 """How long to wait for a host or the fleet while nothing changes."""
 FINGERPRINT_NAME = "fleet.sha256"
 """The operator's file with a hash of the fleet's key. It shows that a fleet exists, even if these hosts are empty."""
 KEY_FILE = f"{DIRECTORY}/{FLEET_KEY_NAME}"
+PACKAGE_FILE = f"{CURRENT}/{ABOUT}"
 UNFINISHED_FILE = "/opt/boreal/unfinished"
 """Exists from before a host's files change until its service is known to work with them."""
 SOCKET_FILE = "/etc/systemd/system/sockets.target.wants/boreal.socket"
@@ -90,7 +92,8 @@ class Rollout(Remotes):
         def ask(remote: Remote) -> tuple[Facts, float]:
             own = self._settings[remote.name]
             listens = [self._addresses[remote.name], (own.pg_host, own.pg_port), (own.api_host, own.api_port)]
-            return fetch_facts(remote, DIRECTORY, [CONFIGURATION, KEY_FILE, UNFINISHED_FILE, SOCKET_FILE], listens)
+            files = [CONFIGURATION, KEY_FILE, PACKAGE_FILE, UNFINISHED_FILE, SOCKET_FILE]
+            return fetch_facts(remote, DIRECTORY, files, listens)
 
         answers, findings = self.each(ask), {}
         self.facts = {name: facts for name, (facts, _) in answers.items()}
@@ -101,6 +104,10 @@ class Rollout(Remotes):
             self._releases[name] = packages[name].name if name in packages else facts.release
             findings[name] = check_host(self._settings[name], facts, packages.get(name), ahead_seconds)
             findings[name] += map(Finding, self._conflicts(name))
+            about = facts.files[PACKAGE_FILE] if needy and facts.is_active else ""
+            if about and msgspec.json.decode(about, type=Package).protocol != packages[needy[0]].protocol:
+                advice = f"run `systemctl stop {UNIT}` on every host, and then `boreal hosts upgrade`"
+                findings[name].append(Finding(f"{facts.release} speaks another protocol; {FULL_STOP} ({advice})"))
         if not all(facts.is_active for facts in self.facts.values()):
             for name, unreached in self.each(self._check_connectivity).items():
                 findings[name] += unreached

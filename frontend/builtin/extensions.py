@@ -26,9 +26,6 @@ from storage.catalog.type_oids import (
     VECTOR_OID,
 )
 
-FORMAT_6_FUNCTIONS = range(13300, 13900)
-"""The OIDs of the functions and operators that nodes of earlier formats lack (`frontend.sql.ddl.format_gate`)."""
-
 
 class ExtensionFunction(NamedTuple):
     """A function of an extension.

@@ -16,7 +16,6 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
-from frontend.sql.ddl.format_gate import uses_format
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from journal.event import FIRST_TABLE, Write, WriteKind
 from storage.encoding import keys
@@ -61,9 +60,6 @@ def derive_index(
         return False
     range_map = RangeMap.read(view.store, transaction.snapshot)
     if range_map.nodes or range_map.ranges or view.sizes.row_count(storage).rows < ROWS_MIN:
-        return False
-    # An ordinary statement must not be what makes a downgrade impossible.
-    if not any(uses_format(each, 2) for each in view.catalogs.by_database.values()):
         return False
     txid = transaction.txid
     buffer.begun = begin_large(txid, transaction.snapshot)

@@ -21,7 +21,7 @@ from typing import NamedTuple
 from journal.raft.disks import FRESH_SECONDS
 
 UNLIMITED = 1 << 62
-"""The room of a member that does not measure it: in a simulation, or of an earlier release."""
+"""The room of a member that does not measure it, as in a simulation."""
 COPIES = 3
 """How often a member stores the bytes of an entry: in the Raft log, the event log and the storage view."""
 

@@ -97,8 +97,8 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
         number: The number of the request.
         wall_us: When the request was received and answered, in µs since the Unix epoch.
         error_us: The clock's self-reported error bound; -1 if unknown.
-        disk_us: The fsync latency of the Raft log; -1 from an older version that does not report it.
-        room_bytes: The free disk space beyond the reserve (`journal.raft.free_space`); unlimited from an older version.
+        disk_us: The fsync latency of the Raft log; -1 if unknown.
+        room_bytes: The free disk space beyond the reserve (`journal.raft.free_space`).
     """
 
     number: int

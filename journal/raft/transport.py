@@ -52,6 +52,7 @@ logger = logging.getLogger(__name__)
 
 PROTOCOL_VERSION = 6
 """Nodes with different versions refuse each other, because they could reach different verdicts."""
+FULL_STOP = "builds before 0.2.0 need a full stop, as does any change of protocol: stop all nodes to upgrade"
 CHANNEL = "channel"
 """The purpose of a connection from a node that is not a member (`journal.remote.channel`)."""
 PEERS_MAX = 64
@@ -83,29 +84,27 @@ _SIDE_FRAME = b"\x01"
 RECORD_FORMAT = 6
 """The newest format of the records in events that this release can read.
 
-Formats 2, 4 and 6 add catalog records (`frontend.sql.ddl.format_gate`), and format 3 adds `WriteKind.DERIVE`. Format 5
-allows ranges to be merged (`storage.ranges.placement`).
+Raise it in a release that adds catalog records (`frontend.sql.ddl.format_gate`).
 """
 
 Message = dict[str, Any]
 
 
 class Hello(msgspec.Struct, array_like=True):
-    """The first frame of every connection.
+    """The first frame of every connection. Every protocol version has this layout, so that it can explain a refusal.
 
     Attributes:
         purpose: "raft", "feed" or "channel".
         identity: Identity of the sender's data directory; 0 for feeds, which any member may request.
         added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
         host, port, witness: The sender's address and role, for peers that do not know it yet.
-        region: The sender's region label; empty for feeds and from earlier releases.
-        takes_region_messages: Always False now. If it were True, some earlier releases would send side messages that
-            this one cannot decode.
-        has_gateway: Whether the sender serves SQL and accepts channels. False from earlier releases.
+        region: The sender's region label; empty for feeds.
+        reserved: Unused.
+        has_gateway: Whether the sender serves SQL and accepts channels.
         record_format: The newest format of records that the sender can read (`RECORD_FORMAT`).
-        node_id: The sender's number in transaction IDs and in the records of its sessions. None from earlier releases.
-        window_us: The sender's conflict window, on which verdicts depend. 0 from earlier releases.
-        history: What the sender has committed. None for feeds and channels, and from earlier releases.
+        node_id: The sender's number in transaction IDs and in the records of its sessions.
+        window_us: The sender's conflict window, on which verdicts depend.
+        history: What the sender has committed. None for feeds and channels.
     """
 
     version: int
@@ -118,7 +117,7 @@ class Hello(msgspec.Struct, array_like=True):
     port: int = 0
     witness: bool = False
     region: str = ""
-    takes_region_messages: bool = False
+    reserved: bool = False
     has_gateway: bool = False
     record_format: int = 1
     node_id: int | None = None
@@ -247,7 +246,7 @@ def hello_refusal(hello: Hello, cluster: str, purposes: tuple[str, ...], tls: as
     if not (hello.name + hello.cluster).isprintable():  # The reason is logged.
         return "a peer sent a name with control characters"
     if hello.version != PROTOCOL_VERSION:
-        return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}: stop all nodes to upgrade"
+        return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}; {FULL_STOP}"
     if hello.cluster != cluster:
         return f"{hello.name} belongs to cluster {hello.cluster}, this node to {cluster}"
     if hello.purpose not in purposes:
@@ -565,11 +564,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         formats = {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
         return formats | {self._own.name: RECORD_FORMAT}
 
-    def all_read(self, record_format: int) -> bool:
-        """Check whether every peer, including a witness, has told this process that it reads the format."""
-        hellos = [self._hellos.get(peer.name) for peer in self.peers]
-        return all(hello is not None and hello.record_format >= record_format for hello in hellos)
-
     def may_be_member(self, node_id: int) -> bool:
         """Check whether a member has this number, or has not told this process which it has."""
         ids = [self._hellos[name].node_id if name in self._hellos else None for name in self._peers]
@@ -663,7 +657,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 if answer is not None:
                     refusal = answer.reason
                     write_frame(writer, _encode(answer))
-                elif hello.window_us not in (0, self.window_us):
+                elif hello.window_us != self.window_us:
                     refusal = (
                         f"{hello.name} has conflict_window_seconds {hello.window_us / 1e6:g}, this node "
                         f"{self.window_us / 1e6:g}; members must agree, or they would commit different transactions"

@@ -22,6 +22,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
+from collections import deque
 from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Any, Generic, TypeVar, get_args
@@ -269,6 +270,7 @@ class Endpoint:
         self.handlers: dict[str, tuple[Callable[[msgspec.Raw], Any], Callable[[Channel, Any, Reply], None]]] = {}
         self.channels: dict[Channel, asyncio.Task[None]] = {}
         self._server_tls = server_tls
+        self._refusals: deque[str] = deque(maxlen=64)
         self._listening: Listening | None = None
 
     def serve(self, kind: Kind[Body, Any], handler: Callable[[Channel, Body, Reply], None]) -> None:
@@ -327,6 +329,9 @@ class Endpoint:
             hello = await read_hello(reader)
             refusal = hello_refusal(hello, self.cluster, (CHANNEL,), writer if self._server_tls is not None else None)
             if refusal:
+                if refusal not in self._refusals:  # a rejected node keeps reconnecting
+                    logger.warning("refused a peer: %s", refusal)
+                    self._refusals.append(refusal)
                 write_frame(writer, encode(Welcome(self.name, self.region, refusal)))
             else:
                 reader.introduced()

@@ -162,9 +162,7 @@ class JournalClient:
 
     def member_formats(self) -> Mapping[str, int]:
         """Return the record formats that the members read, as the current member knows them. 0 means unknown."""
-        formats, channel = self.status.member_formats, self._links.channel
-        assert channel is not None
-        return {channel.name: 1} if formats is None else {channel.name: 2} | formats
+        return self.status.member_formats
 
     def now_us(self) -> int:
         """Return the journal's time (µs) as last reported. History expires by it, whatever this host's clock says."""

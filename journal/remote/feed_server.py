@@ -134,7 +134,6 @@ class FeedServer:
         self._readers: dict[Channel, _Reader] = {}
         self.followers: dict[Channel, _Reader] = {}
         self.trees = RelayTrees(self._lifetime.loop)
-        self._undivided: dict[Channel, None] = {}  # the followers that accept no deliveries
         endpoint.serve(messages.COMMIT_TS, self._on_commit_ts)
         endpoint.serve(messages.READ, self._on_read)
         endpoint.serve(messages.UNFOLLOW, lambda channel, _, reply: self._unfollow(channel))
@@ -152,7 +151,6 @@ class FeedServer:
 
     def _suspend(self, channel: Channel) -> None:
         self.followers.pop(channel, None)
-        self._undivided.pop(channel, None)
         if (reader := self._readers.get(channel)) is not None:
             reader.following = None
             if reader.wants_fragment is not None:
@@ -177,8 +175,6 @@ class FeedServer:
         for channel, route in routes:
             if not deliver(channel, route, after, shares):
                 self._unfollow(channel)
-        if self._undivided:
-            self._push([*self._undivided], messages.EVENTS, events)
 
     def staged(self, transaction: StagedTransaction, fragment: Fragment) -> None:
         """Offer a fragment to the followers that store rows, and summarize it for the others."""
@@ -315,12 +311,9 @@ class FeedServer:
         def read() -> None:
             page = self._page(reader, request)
             if page.is_last and request.follows and reader.following is request:
-                reader.has_rows, reader.share = request.has_rows, request.interest.share if request.interest else None
+                reader.has_rows, reader.share = request.has_rows, request.interest.share
                 self.followers[channel] = reader
-                if request.interest is None:
-                    self._undivided[channel] = None
-                else:
-                    self.trees.add(channel, request.interest, request.address)
+                self.trees.add(channel, request.interest, request.address)
                 self._machine.relay = self
                 self._replica.applier.mark_active()
             reply(page)
@@ -337,7 +330,7 @@ class FeedServer:
     def _page(self, reader: _Reader, request: Read) -> Page:
         position, part, log = request.position, request.part, self._events
         found: list[msgspec.Raw | Event] = []
-        is_last, size, interest = position >= log.first_position, 0, request.interest or EVERYTHING
+        is_last, size, interest = position >= log.first_position, 0, request.interest
         divider = Divider({interest.share: interest}, HotKeys())
         if is_last and position <= self._machine.frontier.position:
             for each in log.records(position, reader.places.pop((position, part), None), read_bytes=PAGE_BYTES):

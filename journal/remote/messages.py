@@ -49,8 +49,7 @@ class Status(msgspec.Struct, array_like=True):
         first_position: The oldest position in its event log.
         members: Each member with its region, or "" if that is not known yet.
         entry_bytes_max, transaction_bytes_max, bulk_keys_max: As in `journal.settings.ReplicaSettings`.
-        member_formats: As in `journal.raft.transport`. None from a release that reads only format 1. Releases up to
-            format 3 leave out the member itself.
+        member_formats: As in `journal.raft.transport`.
     """
 
     is_ready: bool
@@ -64,7 +63,7 @@ class Status(msgspec.Struct, array_like=True):
     entry_bytes_max: int
     transaction_bytes_max: int
     bulk_keys_max: int
-    member_formats: dict[str, int] | None = None
+    member_formats: dict[str, int]
 
 
 class Read(msgspec.Struct, array_like=True):
@@ -73,8 +72,7 @@ class Read(msgspec.Struct, array_like=True):
     Attributes:
         has_rows: False if the parts of large events are to be summarized (`journal.remote.feed_server.summarize`).
         follows: Whether the member is to push new events once a page has reached the end of its event log.
-        interest: What the client needs. None from a release that accepts no `Delivery`. A member of such a release
-            ignores this field and the next, and sends everything.
+        interest: What the client needs.
         address: Where other followers reach the client, or None if it neither is nor uses a relay.
         relay: The name of the relay that the client listens to, or "".
     """
@@ -83,7 +81,7 @@ class Read(msgspec.Struct, array_like=True):
     part: int
     has_rows: bool
     follows: bool
-    interest: Interest | None = None
+    interest: Interest
     address: Peer | None = None
     relay: str = ""
 

@@ -431,11 +431,7 @@ WORKLOADS: dict[str, Workload] = {
     "sorted_loads": Workload("COPY of 400,000 rows of ten columns into a new table", _bulk_copy),
     "derived_indexes": script(
         "CREATE INDEX on an integer of 400,000 rows", "CREATE INDEX made ON sale (customer_id)", "DROP INDEX made"
-    )._replace(
-        # The nodes have the locale C, and derive no index for as long as an earlier release could read their data.
-        setup="CREATE FUNCTION one() RETURNS int LANGUAGE sql RETURN 1; "
-        "CREATE TABLE sale AS SELECT i, i * 31 % 9973 AS customer_id FROM generate_series(1, 400000) i"
-    ),
+    )._replace(setup="CREATE TABLE sale AS SELECT i, i * 31 % 9973 AS customer_id FROM generate_series(1, 400000) i"),
     "clustered_keys": sql(
         "range of 100 primary keys",
         "SELECT sum(rating) FROM (SELECT rating FROM copied WHERE id > {customer} ORDER BY id LIMIT 100) q",

@@ -1009,24 +1009,24 @@ class Traits(NamedTuple):
         system_catalog: The relation of pg_catalog that lists the objects. Its OID is their class, as in pg_depend.
         family: Kinds of one family follow the same rules when DROP looks for their dependents.
         acl_kind: The set of privileges that applies. It has no effect for a kind that GRANT does not accept.
-        record_format: The first `journal.raft.transport.RECORD_FORMAT` that has this kind.
+        record_format: The first `journal.raft.transport.RECORD_FORMAT` that has this kind, or 0 if 0.2.0 has it.
     """
 
     system_catalog: str
     family: Literal["relation", "type", "member", "schema", "extension", "publication", "shared"]
     acl_kind: Literal["table", "sequence", "schema", "database", "function", "type"] = "table"
-    record_format: int = 1
+    record_format: int = 0
 
 
 TRAITS: dict[type[Record], Traits] = {
     **dict.fromkeys((Table, MaterializedView, View, Index), Traits("pg_class", "relation")),
     **dict.fromkeys(get_args(UserType), Traits("pg_type", "type", "type")),
     Sequence: Traits("pg_class", "relation", "sequence"),
-    Routine: Traits("pg_proc", "member", "function", record_format=2),
-    Collation: Traits("pg_collation", "member", record_format=2),
-    TextSearchDictionary: Traits("pg_ts_dict", "member", record_format=2),
-    TextSearchConfiguration: Traits("pg_ts_config", "member", record_format=2),
-    ExtendedStatistics: Traits("pg_statistic_ext", "member", record_format=2),
+    Routine: Traits("pg_proc", "member", "function"),
+    Collation: Traits("pg_collation", "member"),
+    TextSearchDictionary: Traits("pg_ts_dict", "member"),
+    TextSearchConfiguration: Traits("pg_ts_config", "member"),
+    ExtendedStatistics: Traits("pg_statistic_ext", "member"),
     Schema: Traits("pg_namespace", "schema", "schema"),
     Extension: Traits("pg_extension", "extension"),
     Publication: Traits("pg_publication", "publication"),

@@ -85,8 +85,7 @@ class ItemReference(_Reference, frozen=True, tag="item", omit_defaults=True):
     """The columns that a FROM item had, under the names by which the text knows them. A function adds one list.
 
     Attributes:
-        row: If the node is a row constructor instead, the fields that its elements fill. Earlier releases ignore this
-            attribute, whereas they could not decode another kind of reference.
+        row: If the node is a row constructor instead, the fields that its elements fill.
     """
 
     lists: tuple[ColumnList, ...]

@@ -38,10 +38,7 @@ from storage.mvcc.staged_writes import QUEUE_PREFIX, StagedWrites, decode_keys
 
 DROPPED_PREFIX = keys.prefix(0, 2)
 DROPPED_INDEXES_PREFIX = keys.prefix(0, 10)
-"""Prefix of the queue of dropped indexes.
-
-It is separate from DROPPED_PREFIX because earlier releases treat every entry of that queue as a storage id.
-"""
+"""Prefix of the queue of dropped indexes."""
 
 HORIZON_KEY = keys.prefix(0, 3)
 

@@ -20,13 +20,9 @@ Status = Literal["submitted", "processing", "completed", "failed", "cancelled"]
 
 _PREFIX = keys.prefix(JOBS_STORAGE_ID, 0)
 _PENDING_PREFIX = keys.prefix(JOBS_STORAGE_ID, 1)
-"""Key prefix of pending jobs.
-
-Earlier releases do not read it. They would otherwise build the index of a pending job although writers do not maintain
-it yet.
-"""
+"""Key prefix of pending jobs."""
 _VALIDATION_PREFIX = keys.prefix(JOBS_STORAGE_ID, 2)
-"""Key prefix of constraint validations. Earlier releases do not read it, since they would take them for builds."""
+"""Key prefix of constraint validations."""
 
 
 class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):

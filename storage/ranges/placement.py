@@ -41,9 +41,6 @@ from storage.ranges.load import WRITES_PER_READ, Load, LoadHistory, settling_sec
 from storage.ranges.range_map import END_KEY, FIRST_KEY, KeyRange, RangeMap, RangeReplica
 from storage.ranges.reports import ReplicaReport, StorageReport
 
-MERGE_FORMAT = 5
-"""The first `journal.raft.transport.RECORD_FORMAT` of releases that can work with merged ranges."""
-
 BUILDING_MAX = 2
 """How many replicas one node is asked to build at a time."""
 
@@ -144,8 +141,6 @@ def next_map(
     lost: Collection[str],
     limits: PlacementLimits,
     history: LoadHistory,
-    *,
-    may_merge: bool,
 ) -> Generator[None, None, RangeMap]:
     """Return the map that should replace `current`. It has the same contents if nothing is to be done.
 
@@ -156,7 +151,6 @@ def next_map(
             keeps its replicas, and gets no new ones.
         lost: The names of the nodes that have been silent for `replica_lost_seconds`.
         history: What the earlier calls have noted. This call adds to it.
-        may_merge: Whether all members and gateways have `MERGE_FORMAT`.
     """
     if not current.nodes:
         return current
@@ -165,8 +159,7 @@ def next_map(
     yield from step.repair()
     yield from step.split()
     yield from step.replicate()
-    is_upgraded = all(node.record_format >= MERGE_FORMAT for node in current.nodes.values())
-    yield from step.merge(may_merge=may_merge and is_upgraded)
+    yield from step.merge()
     yield from step.balance_loads()
     yield from step.balance_sizes()
     return (yield from step.result())
@@ -564,7 +557,7 @@ class _Step:
     def _is_recent(self, fact: str, subject: Hashable) -> bool:
         return self._history.seconds_since(fact, subject) < self._limits.range_cooldown_seconds
 
-    def merge(self, *, may_merge: bool) -> Iterator[None]:
+    def merge(self) -> Iterator[None]:
         """Take one step in each merge, and begin others."""
         size_max, history = self._limits.range_bytes_max, self._history
         merges: Counter[str] = Counter()  # by node
@@ -572,14 +565,14 @@ class _Step:
             yield
             first = self._ranges[place]
             is_overdue = history.seconds_since("marked", first.low) > MERGE_SECONDS_MAX
-            if may_merge and not is_overdue and self._is_mergeable(place, size_max * 3 // 4):
+            if not is_overdue and self._is_mergeable(place, size_max * 3 // 4):
                 self._reserved.update((place, place + 1))
                 merges.update(self._holders(place) | self._holders(place + 1))
                 self._continue_merge(place)
             else:
                 history.note("warm", first.low)
                 self._put(place, replace(first, joins_next=False))
-        for place in self._small if may_merge else ():
+        for place in self._small:
             if place % 8 == 0:
                 yield
             if place + 1 == len(self._ranges) or self._weights[place] + self._weights[place + 1] > size_max * 5 // 8:

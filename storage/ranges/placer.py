@@ -24,7 +24,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS
 from storage.mvcc.logical_sizes import finish
 from storage.ranges.load import WRITES_PER_READ, LoadHistory
-from storage.ranges.placement import MERGE_FORMAT, Copies, PlacementLimits, next_map
+from storage.ranges.placement import Copies, PlacementLimits, next_map
 from storage.ranges.range_map import (
     DURABLE_EVENTS_MIN,
     DURABLE_KEY,
@@ -75,7 +75,6 @@ class Placer:
         view: This member's storage view, which has the range map.
         propose: Submits a transaction, and passes its verdict to the callback.
         leads: Checks whether this member is the leader.
-        oldest_format: Returns the oldest `RECORD_FORMAT` among the members and the gateways.
     """
 
     def __init__(
@@ -86,7 +85,6 @@ class Placer:
         next_transaction_id: Callable[[], int],
         leads: Callable[[], bool],
         limits: PlacementLimits,
-        oldest_format: Callable[[], int],
     ) -> None:
         self._endpoint = endpoint
         self._view = view
@@ -94,7 +92,6 @@ class Placer:
         self._next_transaction_id = next_transaction_id
         self._leads = leads
         self._limits = limits
-        self._oldest_format = oldest_format
         self._map = MapFollower(view).current
         self._history = LoadHistory()
         self._waiting_replies: list[Reply] = []
@@ -297,13 +294,10 @@ class Placer:
         lost = [name for name, seconds in self._absent_seconds.items() if seconds > lost_seconds]
         if lost and self._history.seconds < min(SILENT_SECONDS, lost_seconds):
             return POLL_SECONDS  # this member may have been the one that was cut off, or there may have been no quorum
-        began, may_merge = self._monotonic(), len(current.ranges) > 1 and self._oldest_format() >= MERGE_FORMAT
-        wanted = await self._paced(next_map(current, reports, lost, self._limits, self._history, may_merge=may_merge))
+        began = self._monotonic()
+        wanted = await self._paced(next_map(current, reports, lost, self._limits, self._history))
         pause_seconds = min(PAUSE_FACTOR * (self._monotonic() - began), PAUSE_SECONDS_MAX)
         writes = _difference(current, wanted)
-        for name, node in wanted.nodes.items():  # a node that was downgraded does not see the field in its record
-            if name in reports and reports[name].record_format < node.record_format:
-                writes.append(_changed(node, record_format=reports[name].record_format))
         if wanted.durable_position >= current.durable_position + DURABLE_EVENTS_MIN:
             writes.append((DURABLE_KEY, wanted.durable_position.to_bytes(8), int(WriteKind.UPDATE)))
         if writes and (await self._commit(writes, snapshot, (DURABLE_KEY,))).outcome is Outcome.COMMITTED:

@@ -54,7 +54,7 @@ class ScanRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
         sample_every: Return only a random one in this many of the rows that are read.
         bytes_max: If not 0, a reply with more bytes of rows than this is replaced by one that makes no progress.
         pushdown: If not empty, a `storage.pushdown.Pushdown` encoded with msgpack. `limit` then counts the rows that
-            are returned, and is not exact. Nodes of earlier releases ignore it.
+            are returned, and is not exact.
         only_filters: Apply only the pushdown's condition.
     """
 

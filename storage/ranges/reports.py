@@ -37,7 +37,6 @@ class StorageReport(msgspec.Struct, array_like=True, frozen=True):
         map_position: The position of the last event that the node has applied to its range map.
         replicas: Its copies. While a range is being split, this may include the whole range instead of its halves.
         has_feed: Whether it is in contact with a member that has a quorum. Otherwise its copies are falling behind.
-        record_format: As in the node's `StorageNodeRecord`.
     """
 
     map_position: int
@@ -45,7 +44,6 @@ class StorageReport(msgspec.Struct, array_like=True, frozen=True):
     disk_free_bytes: int
     replicas: tuple[ReplicaReport, ...]
     has_feed: bool = True
-    record_format: int = 0
 
 
 class ReplicaOverview(msgspec.Struct, gc=False):

@@ -263,7 +263,7 @@ class StorageNode:
             reports.append(ReplicaReport(low, high, position, durable, replica.is_current, size, middle, *load))
         total, _, free = shutil.disk_usage(self._files.folder)
         position, has_feed = self._system_view.frontier.position, self._client.has_quorum
-        return StorageReport(position, total, free, tuple(reports), has_feed, RECORD_FORMAT)
+        return StorageReport(position, total, free, tuple(reports), has_feed)
 
     def _served(self) -> list[Bounds]:
         """Return the ranges that the map gives to this node, and that a current view covers."""

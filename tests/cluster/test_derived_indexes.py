@@ -36,7 +36,6 @@ alter table t drop gone, add later int default 7;
 update t set later = id where id % 3 = 0; delete from t where id % 50 = 1;
 update t set n = 1e131071 * (id - 3) where id in (2, 4)
 """
-NEW_FORMAT = "create function one() returns int language sql return 1"
 DERIVED = (
     "alter table t add primary key (id)",
     "alter table t add unique (s)",
@@ -78,21 +77,10 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
-def knows_all_members_are_current(node: Server) -> bool:
-    with node.connect() as connection:
-        try:
-            connection.execute("begin; create function probe() returns int language sql return 1; rollback")
-        except psycopg.errors.ObjectNotInPrerequisiteState:
-            return False
-    return True
-
-
 def test_plain_indexes_are_derived_and_others_are_sent() -> None:
     with tiny(Server(roles="journal,storage,frontend")) as node:
         with node.connect() as connection:
             connection.execute(TABLE)
-            connection.execute("create index on t (at)")  # It is sent, because release 0.1.0 could still read all this.
-            connection.execute(NEW_FORMAT)
             for sql, error in (
                 ("create unique index on t (c)", r"Key \(c\)=\(c0  \) is duplicated"),
                 ("create unique index on t (m) nulls not distinct", "is duplicated"),
@@ -119,7 +107,6 @@ def test_plain_indexes_are_derived_and_others_are_sent() -> None:
 def test_builds_that_are_canceled_or_meet_writers_leave_right_indexes() -> None:
     with tiny(Server(roles="journal,storage,frontend")) as node:
         with node.connect() as builder, node.connect() as writer:
-            builder.execute(NEW_FORMAT)
             builder.execute("create table t as select g as id, g as a from generate_series(1, 1500) g")
             is_done = threading.Event()
 
@@ -145,20 +132,11 @@ def test_members_and_a_later_replay_of_ranges_derive_the_same_entries() -> None:
     settings = {"member_roles": "journal,storage,frontend", "range_bytes_max": "150000", "locale": "C"}
     with ScaleOut(members=3, storage_nodes=0, gateways=0, **settings) as cluster:
         first, second, third = cluster.members
-        until(lambda: all(map(knows_all_members_are_current, cluster.members)))
         with first.connect() as connection:
-            connection.execute(NEW_FORMAT)
             connection.execute("create table t as select g as id, g % 97 as a from generate_series(1, 10000) g")
         for node, sql in ((second, "alter table t add primary key (id)"), (third, "create index on t (a)")):
             with node.connect() as connection:
                 connection.execute(sql)
-
-        third.stop()
-        third.module = "tests.older_member"
-        third.start()
-        until(lambda: not knows_all_members_are_current(first))
-        with first.connect() as connection:
-            connection.execute("create index on t (a desc)")  # Its entries are sent, because a member cannot derive it.
 
         def is_split() -> bool:
             ranges = fetch_range_locations(first.data).ranges

@@ -1,7 +1,7 @@
 """During a rolling upgrade, DDL that the previous release cannot read waits until all nodes are upgraded.
 
-One of three members announces the previous record format. It is then upgraded, and later stopped. A storage node and
-a gateway are downgraded and upgraded in the same way.
+Nodes are upgraded one at a time to `tests.next_release`, in which extended statistics are new. A storage node and a
+gateway are also downgraded.
 """
 
 from __future__ import annotations
@@ -13,23 +13,11 @@ import psycopg
 import pytest
 
 from tests.region import region
-from tests.server import ScaleOut, Server, start_together
+from tests.server import NEXT_RELEASE, ScaleOut, Server, start_together
 from tests.soak import soak
 
-NEW = (
-    "CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1",
-    "CREATE TRIGGER same BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
-    "CREATE TABLE parted (a int) PARTITION BY LIST (a)",
-    'CREATE INDEX ON t (b COLLATE "en-x-icu")',
-    'ALTER TABLE t ADD folded text COLLATE "C.utf8"',
-    "CREATE INDEX ON t USING brin (a)",
-    "ALTER TABLE t ADD EXCLUDE (a WITH =)",
-    "ALTER TABLE t ADD words tsvector[]",
-    "CREATE VIEW v AS SELECT * FROM t WHERE a > 0 WITH CHECK OPTION",
-    "CREATE STATISTICS s ON a, b FROM t",
-    "CREATE DATABASE german TEMPLATE template0 LOCALE 'de_DE.UTF-8'",
-    "CREATE EXTENSION vector",
-)
+TABLE = "CREATE TABLE t (a int, b text)"
+NEW = "CREATE STATISTICS s ON a, b FROM t"
 
 
 def refusal(node: Server, sql: str) -> str:
@@ -44,54 +32,34 @@ def refusal(node: Server, sql: str) -> str:
 @pytest.mark.long
 def test_new_records_wait_for_the_last_member() -> None:
     with region(is_split=True) as (first, _, last):
-        last.stop()
-        last.module = "tests.older_member"
-        last.start()
-        with last.connect() as connection:  # The commit shows that the member has connected to the others.
-            connection.execute("CREATE TABLE t (a int, b text)")
-
+        first.stop()
+        first.module = NEXT_RELEASE
+        first.start()
         attempt = partial(refusal, first)
-        while not attempt(f"BEGIN; {NEW[0]}; ROLLBACK"):
+        assert not attempt(TABLE)
+        while attempt(NEW) != "n3 runs an earlier release.":
             time.sleep(0.1)
-        assert [attempt(sql) for sql in NEW] == ["n3 runs an earlier release."] * len(NEW)
-        assert attempt("CREATE TABLE heir () INHERITS (t)") == "n3 runs an earlier release."
-        for sql in ("ALTER TABLE t ADD at point[]", "CREATE DOMAIN d AS box", "CREATE EXTENSION cube"):
-            assert attempt(sql) == "n3 runs an earlier release."
-        assert not attempt("CREATE INDEX ON t (b); CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql RETURN 1")
         last.stop()
-        last.module = first.module
+        first.stop()
+        first.start()
+        assert attempt(NEW) == "n3 runs an earlier release, or has not connected since this node started."
+        assert not attempt("CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1")
+        last.module = NEXT_RELEASE
         last.start()
-        while attempt(NEW[0]):
+        while attempt(NEW):
             time.sleep(0.1)
         last.stop()
         first.stop()
         first.start()  # It now knows nothing of the last member, but the catalog has a record of the new format.
-        assert [attempt(sql) for sql in NEW[1:]] == [""] * len(NEW[1:])
-
-
-@pytest.mark.long
-def test_newer_extensions_wait_for_format_6() -> None:
-    with region(is_split=True) as (first, _, last):
-        last.stop()
-        last.module, last.environment["TEST_RECORD_FORMAT"] = "tests.older_member", "5"
-        last.start()
-        with last.connect() as connection:
-            connection.execute("CREATE TABLE t (a int)")
-        older = "n3 runs an earlier release."
-        while refusal(first, "BEGIN; CREATE EXTENSION bloom; ROLLBACK") != older:
-            time.sleep(0.1)
-        assert not refusal(first, "CREATE EXTENSION btree_gist; CREATE INDEX ON t USING gist (a gist_int4_ops)")
-        assert not refusal(first, "CREATE VIEW v AS SELECT int4_dist(1, 2); TABLE v")
-        for sql in (
-            "CREATE EXTENSION ltree",
-            "CREATE EXTENSION citext; CREATE TABLE u (c citext); CREATE INDEX ON u (c citext_pattern_ops)",
-        ):
-            assert refusal(first, sql) == older, sql
+        assert not attempt("CREATE STATISTICS other ON a, b FROM t")
 
 
 @soak
 def test_new_records_wait_for_storage_nodes_and_gateways() -> None:
-    with ScaleOut(gateways=2) as cluster:
+    cluster = ScaleOut(gateways=2)
+    for node in cluster.nodes:
+        node.module = NEXT_RELEASE
+    with cluster:
         first, storage, gateway = cluster.gateways[0], cluster.storage_nodes[1], cluster.gateways[1]
 
         def restart(module: str) -> None:
@@ -100,12 +68,13 @@ def test_new_records_wait_for_storage_nodes_and_gateways() -> None:
                 node.module = module
             start_together([storage, gateway])
 
-        restart("tests.older_member")
+        assert not refusal(first, TABLE)
+        restart("deploy.cli")
         both = "g2 runs an earlier release. s2 runs an earlier release."
-        while refusal(first, f"BEGIN; {NEW[0]}; ROLLBACK") != both:
+        while refusal(first, f"BEGIN; {NEW}; ROLLBACK") != both:
             time.sleep(0.1)
         storage.kill()
-        assert refusal(first, NEW[0]) == both
+        assert refusal(first, NEW) == both
         restart(first.module)
-        while refusal(first, NEW[0]):
+        while refusal(first, NEW):
             time.sleep(0.1)

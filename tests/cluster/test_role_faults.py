@@ -28,13 +28,12 @@ import pytest
 
 from deploy.server.node.exit_status import EXIT_ERROR, EXIT_FAILURE
 from deploy.server.sandbox.faults import FaultSettings, write_faults
-from loadtest.builds import checkout
 from tests.cluster.test_erasure import DELETIONS, HISTORY, SETTINGS, Markers, erase, run
 from tests.cluster.test_full_disk import status_of
 from tests.cluster.test_index_builds import assert_index_is_complete
 from tests.cluster.test_moving_consumer import SECONDS_MAX, value_of, wait_until
 from tests.deploy.server.keys.places import Disk, mounted_disk
-from tests.server import OLDEST_PEER, ScaleOut, Server
+from tests.server import NEXT_RELEASE, ScaleOut, Server
 from tests.soak import needs_full_node, soak
 from tests.stopwatch import stopwatch
 
@@ -304,22 +303,18 @@ def test_backup_erasure_and_restore(tmp_path: Path) -> None:
 def test_rolling_upgrade(tmp_path: Path, order: str) -> None:
     cluster = two_regions(tmp_path)
     nodes, (g1, g2) = {node.settings["node_name"]: node for node in cluster.nodes}, cluster.gateways
-    current = g1.checkout
-    with checkout(OLDEST_PEER) as previous:
-        for node in cluster.nodes:
-            node.checkout = previous
-        with under_load(cluster) as ledger:
-            for name in order.split():
-                assert nodes[name].stop() == 0
-                nodes[name].checkout = current
-                restart(nodes[name])
-                ledger.advance()
-                for gateway, other in ((g1, g2), (g2, g1)):
-                    with gateway.connect() as connection:
-                        connection.execute(MIXED)
-                    assert value_of(other, "INSERT INTO shown (b) VALUES ('x') RETURNING a + c") == 8
-                    with other.connect() as connection:
-                        connection.execute("DROP TABLE mixed CASCADE")
+    with under_load(cluster) as ledger:
+        for name in order.split():
+            assert nodes[name].stop() == 0
+            nodes[name].module = NEXT_RELEASE
+            restart(nodes[name])
+            ledger.advance()
+            for gateway, other in ((g1, g2), (g2, g1)):
+                with gateway.connect() as connection:
+                    connection.execute(MIXED)
+                assert value_of(other, "INSERT INTO shown (b) VALUES ('x') RETURNING a + c") == 8
+                with other.connect() as connection:
+                    connection.execute("DROP TABLE mixed CASCADE")
 
 
 def cut_power(disk: Disk, *nodes: Server) -> None:

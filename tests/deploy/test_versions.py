@@ -17,14 +17,11 @@ from tests.server import Server
 
 RELEASES = sorted(file.stem for file in DIRECTORY.glob("*.json"))
 
-READ_ONLY = {"journal.feeds.base_transfer.BaseWanted: SYSTEM_FILES = 3"}  # sent as FILES and a new field
-"""Enum members that this release can read but does not write yet. The next release may write them."""
+UNRELEASED = "0.1.0"
+"""This build is never a peer, so it need not know new enum members. Its layouts are still those of data on disk."""
 
-GATED = {"journal.event.WriteKind: DERIVE = 14"}  # see tests/cluster/test_derived_indexes.py
-"""Enum members that are written only if all members read them, and the user's DDL has already ruled out a downgrade."""
-
-NEW_PROTOCOL = {"journal.event.LockStrength: SHARE = 15"}  # see tests/cluster/test_mixed_catch_up.py
-"""Enum members that came with a new `PROTOCOL_VERSION`, so that no node without them is in the cluster."""
+READ_ONLY: set[str] = set()
+"""Enum members, as "module.Enum: NAME = 1", that this release can read but does not write yet. The next one may."""
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -48,6 +45,6 @@ def test_an_earlier_release_can_read_what_this_one_writes(release: str) -> None:
         assert name in now, f"{name} is gone; {release} still sends it"
         grown = now[name][len(before) :]
         assert now[name][: len(before)] == before, f"{name} has changed where {release} reads it"
-        if grown and " = " in grown[0]:
-            unknown = {f"{name}: {member}" for member in grown} - READ_ONLY - GATED - NEW_PROTOCOL
+        if grown and " = " in grown[0] and release != UNRELEASED:
+            unknown = {f"{name}: {member}" for member in grown} - READ_ONLY
             assert not unknown, f"{release} does not know {grown} of {name}"

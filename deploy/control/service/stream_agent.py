@@ -46,7 +46,6 @@ PLUGIN = "kinesis"
 FAILURES_HIDDEN = 2
 """A stream keeps its status during this many failed attempts in a row."""
 _UNCHECKED = "the target has not been checked"
-# An earlier release takes the slot for a webhook. With this number of attempts, it never skips a message.
 _DEFINITION = encode_webhook(Webhook("", "", "", "dsql", sys.maxsize, error=_UNCHECKED))
 
 

@@ -128,13 +128,9 @@ class CheckpointOrder(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=
 
     The first line of the response is a `LentCheckpoint` with its directory. The checkpoint is kept until the connection
     closes. With `oldest`, the node lends its base snapshot instead (`deploy.server.data.retention.Retention.pause`).
-
-    A member without tables requires `accepts_partial`, because a backup process of an earlier release must not get a
-    copy without tables.
     """
 
     oldest: bool = False
-    accepts_partial: bool = False
 
 
 class RetentionOrder(msgspec.Struct, forbid_unknown_fields=True):
@@ -364,8 +360,7 @@ def borrow_checkpoint(directory: Path, *, oldest: bool = False) -> Iterator[Path
     Raises:
         ControlError: The request was rejected, or no node is running.
     """
-    order = CheckpointOrder(oldest, read_control_file(directory).is_partial)
-    with _post(directory, "checkpoint", order, CHECKPOINT_SECONDS_MAX) as response:
+    with _post(directory, "checkpoint", CheckpointOrder(oldest), CHECKPOINT_SECONDS_MAX) as response:
         yield Path(msgspec.json.decode(response.readline(), type=LentCheckpoint).path)
 
 

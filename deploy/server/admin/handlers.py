@@ -181,8 +181,6 @@ class AdminHandlers:
             return _answer(NO_JOURNAL)
         if self._control.checkpoints is None:
             return _answer("a witness has no tables")
-        if self._control.checkpoints.is_partial and not order.accepts_partial:
-            return _answer("this member has no tables: restart `boreal backup` with the member's release")
         lend = self._control.retention.pause if order.oldest else self._control.checkpoints.lend
         try:
             async with lend() as path:

@@ -10,8 +10,6 @@ TIME is the commit timestamp of the last event. BEFORE and AFTER are the shorten
 event and after the last. A name thus determines a segment's contents, two objects with the same name are identical, and
 writers have no separate index to maintain. Segments may overlap, because several cluster members may write them
 concurrently. A segment that is fully contained in another can be deleted at any time.
-
-Base snapshots by range have a folder of their own, so that earlier releases neither restore nor delete them.
 """
 
 from __future__ import annotations

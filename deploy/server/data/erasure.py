@@ -4,8 +4,7 @@
     (`deploy.server.node.erasure`)
                        ◀──── one report row per node ◀──────┘
 
-Both are ordinary rows under a storage id that all releases keep out of change streams. A node of an older release
-therefore stores them and does nothing. It is shown as not finished, and erases once it has been upgraded.
+Both are ordinary rows under a storage id that is kept out of change streams.
 
 What a node has really done is recorded with its files, so that it also holds for a restored or replaced directory. The
 node corrects its row whenever that differs.

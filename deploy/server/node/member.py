@@ -143,26 +143,15 @@ class Member(JournalPart):
 
     def _serve_other_nodes(self, view: StorageView) -> None:
         """Accept the channels of gateways and storage nodes on the peer port."""
-        from frontend.services.node_leases import gateway_formats  # a single node needs none of these
-        from storage.ranges.placement import PlacementLimits
+        from storage.ranges.placement import PlacementLimits  # a single node needs none of these
         from storage.ranges.placer import Placer
         from storage.ranges.transfer import RangeLender
 
         config, context, replica = self.config, self.context, self.replica
         endpoint, port = self._serve_clients(view)
         limits = PlacementLimits(*(getattr(config.ranges, name) for name in PlacementLimits._fields))
-
-        def oldest_format() -> int:
-            return min([*replica.transport.member_formats().values(), *gateway_formats(view).values()])
-
         self.placer = Placer(
-            endpoint,
-            view,
-            replica.propose,
-            replica.transaction_ids.next,
-            lambda: replica.is_leader,
-            limits,
-            oldest_format,
+            endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
         )
         self.reads = ReplicaReads(replica.reads, context.environment.clock, config.consensus, READ_SECONDS_MAX)
         port.confirm = self.reads.confirm

@@ -15,12 +15,10 @@ from frontend.services.region import Region
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
-from journal.proposals.large_transaction import LargeTransaction
 from journal.proposals.transaction_ids import LEASED_NODES
 from storage.cache.column_pages import ReadAhead
 
 READ_AHEAD_SECONDS = 0.5
-_DERIVE_FORMAT = 3  # see `journal.raft.transport.RECORD_FORMAT`
 
 
 class MemberSql(SqlPart):
@@ -47,7 +45,7 @@ class MemberSql(SqlPart):
             hurry=partial(replica.reads.barrier, lambda _: None),
             is_multi_region=replica.transport.is_multi_region if config.node.members else lambda: False,
             member_formats=replica.transport.member_formats if config.node.members else dict,
-            begin_derivation=self._begin_derivation,
+            begin_derivation=replica.begin_large,
             member_room_bytes=replica.space.least_room_bytes,
             fetch_ranges=member.fetch_ranges,
             leads=self.leads,
@@ -60,9 +58,6 @@ class MemberSql(SqlPart):
             self.cancel_elsewhere = replica.broadcast_note
         replica.on_note = self.registry.forwarded
         member.slot_retention = self.services.slot_retention
-
-    def _begin_derivation(self, txid: int, snapshot: int) -> LargeTransaction | None:
-        return self._replica.begin_large(txid, snapshot) if self._replica.transport.all_read(_DERIVE_FORMAT) else None
 
     def _roster(self) -> dict[str, Peer]:
         if self._for_gateways is None:

@@ -7,7 +7,7 @@ due. The result is saved (`frontend.sql.planner.auto_statistics`).
 
 In a cluster the leader analyzes, or the holder of the job lease if the leader serves no SQL. It publishes the result
 through the journal with a write that is never checked for conflicts. Any other node does the same if no result arrives
-in time, because the leader may be a witness or run an older release.
+in time, because the leader may be a witness.
 
 A stateless gateway has the storage nodes draw the sample, so that only the sampled rows cross the network.
 

@@ -627,15 +627,6 @@ class CatalogDraft:
         self._bytes, self._record_bytes[item.oid] = total, len(record)
         return record
 
-    def is_readable(self, item: CatalogObject) -> bool:
-        """Check whether all nodes of the cluster can read a record."""
-        try:
-            if not is_temporary(item.oid):
-                require_readable(item, self._base, self._node_formats)
-        except SqlError:
-            return False
-        return True
-
     def _store_initial_locale(self) -> None:
         """Write the initial databases' records if their locale is still provisional (`first_catalogs`).
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -12,7 +13,7 @@ from deploy.control.fleet.identity import found
 from deploy.control.fleet.state import State
 from deploy.control.service.settings import ServiceSettings
 from deploy.hosts.inventory import CONFIGURATION, Inventory, read_inventory
-from deploy.hosts.rollout import FINGERPRINT_NAME, KEY_FILE, SOCKET_FILE, UNFINISHED_FILE, Rollout
+from deploy.hosts.rollout import FINGERPRINT_NAME, KEY_FILE, PACKAGE_FILE, SOCKET_FILE, UNFINISHED_FILE, Rollout
 from deploy.server.config import ConfigError, load, load_settings
 from tests.deploy.hosts.test_hosts import BARE, PACKAGE
 
@@ -24,17 +25,20 @@ def read(directory: Path, line: str = "") -> Inventory:
     return read_inventory(directory / "fleet.toml")
 
 
-def inspect(directory: Path, keys: list[str], line: str = "", file: str = "") -> tuple[str, list[list[str]]]:
+def inspect(
+    directory: Path, keys: list[str], line: str = "", file: str = "", protocol: int = 0
+) -> tuple[str, list[list[str]]]:
     """Return the findings and the plan for running hosts with these keys, after a line is added to the inventory."""
     facts = {}
     for (name, text), key in zip(read(directory).configurations().items(), keys, strict=True):
         files = {CONFIGURATION: text, KEY_FILE: key, UNFINISHED_FILE: "", SOCKET_FILE: "", file: "1"}
+        files[PACKAGE_FILE] = msgspec.json.encode(PACKAGE).decode()
         facts[name] = replace(BARE, is_active=True, release=PACKAGE.name, files=files)
     rollout = Rollout(read(directory, line), directory, directory, lambda: directory, print)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("deploy.hosts.rollout.describe", lambda _: PACKAGE)
+        patch.setattr("deploy.hosts.rollout.describe", lambda _: replace(PACKAGE, protocol=protocol))
         patch.setattr("deploy.hosts.rollout.fetch_facts", lambda remote, *_: (facts[remote.name], 0.0))
-        findings = rollout.inspect_hosts(upgrade=False)
+        findings = rollout.inspect_hosts(upgrade=bool(protocol))
     return " ".join(each.text for host in findings.values() for each in host), list(rollout.plan().values())
 
 
@@ -55,6 +59,8 @@ def test_what_needs_a_restart(tmp_path: Path) -> None:
 
 
 def test_what_earlier_releases_had_is_refused(tmp_path: Path) -> None:
+    assert "builds before 0.2.0 need a full stop" in inspect(tmp_path, ["k"] * 3, protocol=6)[0]
+    assert "full stop" not in inspect(tmp_path, ["k", "k", ""])[0]
     assert "disable boreal.socket" in inspect(tmp_path, [""] * 3, file=SOCKET_FILE)[0]
     with pytest.raises(ConfigError, match="describes a single cluster"):
         read(tmp_path, 'cluster = "shop"')

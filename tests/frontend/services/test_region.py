@@ -12,11 +12,8 @@ from functools import wraps
 from random import Random
 from unittest.mock import patch
 
-import msgspec
-
 from frontend.services.region import JOIN_SECONDS_MAX, Region
 from journal.configuration import Peer
-from journal.raft.transport import Hello
 from journal.remote.channel import SILENT_SECONDS, Endpoint, Kind
 from journal.runtime.host import real_environment
 from tests.simulation.loop import SimulatedLoop
@@ -190,14 +187,3 @@ async def test_nodes_that_connect_to_each_other_concurrently_keep_their_links(ne
     await network.pass_seconds(2 * SILENT_SECONDS)
     assert (one.links["b"], other.links["a"]) == links
     assert network.coordinators() == "aa"
-
-
-def test_an_older_version_reads_the_hello_and_announces_no_gateway() -> None:
-    """It also must not take the new node for one that reads its side messages, or their Raft connection would fail."""
-    older = msgspec.defstruct("Older", Hello.__struct_fields__[:11], array_like=True)  # the last was its `has_gateway`
-    sent = msgspec.msgpack.encode(Hello(4, "cluster", "n1", region="north", has_gateway=True))
-    returned = msgspec.msgpack.encode(msgspec.msgpack.decode(sent, type=older))
-    assert msgspec.msgpack.decode(returned, type=Hello) == Hello(4, "cluster", "n1", region="north", has_gateway=False)
-    *shared, has_older_gateway = msgspec.msgpack.decode(returned)
-    assert not has_older_gateway
-    assert not msgspec.convert([*shared, True], Hello).has_gateway

@@ -55,7 +55,7 @@ def test_a_report_is_spent_only_once_and_expires() -> None:
     assert space.room_bytes("b") is None
 
 
-def test_an_earlier_release_has_room() -> None:
+def test_a_member_that_reports_no_free_space_has_room() -> None:
     answer = decode_message(msgspec.msgpack.encode([8, 1, 2, 3, 4]))
     assert isinstance(answer, ClockAnswer)
     assert answer.room_bytes == UNLIMITED

@@ -21,6 +21,7 @@ from journal.remote import client as client_module
 from journal.remote import commits, feed_server, links, messages, port, relays
 from journal.remote.channel import Kind
 from journal.remote.client import EventsUnavailable, JournalClient
+from journal.remote.shares import EVERYTHING
 from journal.runtime.replica import Replica
 from tests.journal.cluster import PREFIX, View, put, reached
 from tests.journal.remote.ports import PortCluster, with_ports
@@ -280,7 +281,7 @@ def test_bad_messages_close_only_their_channel_and_channels_are_limited(monkeypa
             assert channel.is_closed
         channel = await other.connect(cluster.peer(0))
         for position, part in ((-1, 0), (1, 5), (1, -1), (1 << 63, 0)):
-            await channel.call(messages.READ, messages.Read(position, part, True, False))
+            await channel.call(messages.READ, messages.Read(position, part, True, False, EVERYTHING))
         assert (await client.submit(put(1, 0, b"a", kind=99))).outcome is Outcome.MALFORMED
         await until(lambda: len(cluster.endpoints[0].channels) == 2)
         monkeypatch.setattr(port, "CHANNELS_MAX", 2)

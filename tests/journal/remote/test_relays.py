@@ -216,7 +216,7 @@ def test_a_follower_with_a_backlog_asks_the_member_between_large_transactions(mo
     with_ports(work)
 
 
-def test_followers_below_a_relay_of_an_earlier_build_ask_the_member() -> None:
+def test_followers_below_a_relay_that_passes_no_status_ask_the_member() -> None:
     async def work(cluster: PortCluster) -> None:
         tree = Tree(cluster)
         await tree.add(7)

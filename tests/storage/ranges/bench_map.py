@@ -19,7 +19,7 @@ import msgspec
 from journal.event import Event, WriteKind
 from storage.encoding.bounds import SYSTEM_KEYS
 from storage.ranges.load import LoadHistory
-from storage.ranges.placement import MERGE_FORMAT, PlacementLimits, next_map
+from storage.ranges.placement import PlacementLimits, next_map
 from storage.ranges.range_map import (
     END_KEY,
     FIRST_KEY,
@@ -63,16 +63,14 @@ def measure(count: int) -> None:
         KeyRange(*bounds, tuple(RangeReplica(name, "serving") for name in chance.sample(NAMES, 2)))
         for bounds in pairwise(edges)
     ]
-    nodes = [StorageNodeRecord(name, "north", name, 0, record_format=MERGE_FORMAT) for name in [*NAMES, "new"]]
+    nodes = [StorageNodeRecord(name, "north", name, 0) for name in [*NAMES, "new"]]
     current, grown = RangeMap(ranges, nodes[:-1]), RangeMap(ranges, nodes)
 
     def place(what: str, before: RangeMap, size_bytes: int, reads: float = 0, lost: tuple[str, ...] = ()) -> None:
         history, reports = LoadHistory(), _reports(before, size_bytes, reads)
         history.seconds = 1000
         reports = {name: each for name, each in reports.items() if name not in lost}
-        _show(
-            f"the placer, {what}", lambda: next_map(before, reports, lost, PlacementLimits(), history, may_merge=True)
-        )
+        _show(f"the placer, {what}", lambda: next_map(before, reports, lost, PlacementLimits(), history))
 
     place("all ranges idle", current, 3 << 28)
     place("all ranges read", current, 3 << 28, reads=10)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from storage.mvcc.logical_sizes import finish
 from storage.ranges.load import LoadHistory
-from storage.ranges.placement import BUILDING_MAX, MERGE_FORMAT, PlacementLimits, next_map
+from storage.ranges.placement import BUILDING_MAX, PlacementLimits, next_map
 from storage.ranges.range_map import END_KEY, FIRST_KEY, KeyRange, RangeMap, RangeReplica, StorageNodeRecord
 from storage.ranges.reports import ReplicaReport, StorageReport
 
@@ -39,7 +39,7 @@ class Model:
         self.lost: set[str] = set()
         self.position = 0
         self.copied = 0
-        self.history, self.may_merge = LoadHistory(), True
+        self.history = LoadHistory()
         self.reads: dict[bytes, float] = {}
         self.writes: dict[bytes, float] = {}
         self.changes = Counter[str]()
@@ -50,7 +50,7 @@ class Model:
     def add(self, region: str, disk_bytes: int = 100_000, host: str = "") -> str:
         name = f"{region}{len(self.copies)}"
         self.copies[name], self.disk_bytes[name] = set(), disk_bytes
-        self.register(StorageNodeRecord(name, region, host, 0, record_format=MERGE_FORMAT))
+        self.register(StorageNodeRecord(name, region, host, 0))
         return name
 
     def register(self, node: StorageNodeRecord) -> None:
@@ -134,7 +134,7 @@ class Model:
         before, reports = self.map, {name: self.report(name) for name in working}
         self.history.seconds += 1
         lost = self.lost & set(before.nodes)
-        self.map = finish(next_map(before, reports, lost, LIMITS, self.history, may_merge=self.may_merge))
+        self.map = finish(next_map(before, reports, lost, LIMITS, self.history))
         ranges = self.map.ranges
         old, new = ({each.low for each in one} for one in (before.ranges, ranges))
         self.changes.update(splits=len(new - old), merges=len(old - new))
@@ -175,7 +175,7 @@ def loaded(**regions: int) -> Model:
 
 
 def test_without_storage_nodes_the_map_stays_empty() -> None:
-    assert not finish(next_map(RangeMap(), {}, (), LIMITS, LoadHistory(), may_merge=True)).ranges
+    assert not finish(next_map(RangeMap(), {}, (), LIMITS, LoadHistory())).ranges
 
 
 def test_a_bulk_load_is_split_and_spread_and_a_new_node_takes_its_share() -> None:
@@ -249,7 +249,7 @@ def test_a_node_that_lost_its_disk_builds_its_replicas_again() -> None:
     model = loaded(north=2)
     empty = StorageReport(model.position, 100_000, 100_000, ())
     reports = {"north0": empty, "north1": model.report("north1")}
-    changed = finish(next_map(model.map, reports, (), LIMITS, model.history, may_merge=True))
+    changed = finish(next_map(model.map, reports, (), LIMITS, model.history))
     assert {frozenset(each.replicas) for each in changed.ranges} == {
         frozenset((RangeReplica("north0", "building"), RangeReplica("north1", "serving")))
     }
@@ -336,14 +336,9 @@ def test_a_load_that_comes_and_goes_within_the_cooldown_merges_nothing() -> None
     assert not changes
 
 
-def test_empty_ranges_are_merged_wherever_they_are_but_not_with_an_older_release() -> None:
+def test_empty_ranges_are_merged_wherever_they_are() -> None:
     model = loaded(north=5, south=3)
-    model.rows, model.may_merge = [], False
-    assert not model.run(40)["merges"]
-    node, model.may_merge = model.map.nodes["north0"], True
-    model.register(replace(node, record_format=MERGE_FORMAT - 1))
-    assert not model.run(10)["merges"]
-    model.register(node)
+    model.rows = []
     assert not model.run(120)["splits"]
     assert len(model.map.ranges) == 1
     assert model.counts() == {(("north", 2), ("south", 2))}
@@ -364,7 +359,7 @@ def test_a_node_with_copies_from_before_a_merge_gets_the_range_if_its_replicas_a
     middle, limits = FIRST_KEY + b"m", LIMITS._replace(range_replicas=1)
     halves = ReplicaReport(FIRST_KEY, middle, 1, 1, True, 1), ReplicaReport(middle, END_KEY, 1, 1, True, 1)
     reports = {"back": StorageReport(1, 1000, 900, halves), "other": StorageReport(1, 9000, 9000, halves[:1])}
-    (found,) = finish(next_map(current, reports, ["gone"], limits, LoadHistory(), may_merge=True)).ranges
+    (found,) = finish(next_map(current, reports, ["gone"], limits, LoadHistory())).ranges
     assert found.replicas == (RangeReplica("gone", "serving", True), RangeReplica("back", "building"))
 
 

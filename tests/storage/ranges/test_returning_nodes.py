@@ -47,7 +47,7 @@ async def placing(storage: Storage, replicas_count: int) -> AsyncIterator[None]:
     replica, limits = storage.replica, PlacementLimits(range_replicas=replicas_count, replica_lost_seconds=0.5)
     endpoint, ids = storage.cluster.endpoints[0], replica.transaction_ids
     task = asyncio.ensure_future(
-        placer.Placer(endpoint, storage.view, replica.propose, ids.next, lambda: True, limits, lambda: 0).run()
+        placer.Placer(endpoint, storage.view, replica.propose, ids.next, lambda: True, limits).run()
     )
     try:
         yield

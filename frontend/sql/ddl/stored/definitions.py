@@ -3,8 +3,8 @@
 The DDL modules store plain text with qualified names, or copy another object's definition. They need not know about
 references, and a rename needs no code for the definitions that use the object.
 
-Definitions without references come from an earlier release, or from the time of a rolling upgrade. One gets its
-references when a statement changes what its names would mean. That statement fails with 55000 during the upgrade.
+Definitions without references come from an earlier release. One gets its references when a statement changes what its
+names would mean.
 
 A statement that changes a relation or type also binds the definitions that use it, before and after the change. If one
 would mean something else, it is stored again in the current form. If that does not help, the statement fails.
@@ -88,8 +88,6 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
             draft.rely_on(*sorted([record_of(draft.catalog, each) for each in used]))
         if any(each.stored != text for each, text in stored.items()):
             resolved = with_definitions(item, stored)
-            if not draft.is_readable(resolved):
-                resolved = with_definitions(item, {each: written_text(text) for each, text in stored.items()})
             if resolved != item:
                 draft.put(resolved)
 

@@ -36,7 +36,6 @@ from frontend.wire.cancellation import NODE_SHIFT
 from loadtest.compare import check_totals, run
 from loadtest.postgresql import client
 from loadtest.target import Target, free_port
-from tests.cluster.test_derived_indexes import NEW_FORMAT
 from tests.cluster.test_erasure import DELETIONS, HISTORY, SETTINGS, Markers, erase
 from tests.deploy.control.fleet.fleets import boreal
 from tests.deploy.server.keys.places import key_file, mounted_disk
@@ -142,7 +141,6 @@ def test_every_process_sees_every_acknowledged_commit(each: list[Connection]) ->
 
 def test_a_large_load_and_an_index_are_seen_by_every_process(each: list[Connection]) -> None:
     each[1].execute("CREATE TABLE large AS SELECT g AS id, repeat('x', 200) AS v FROM generate_series(1, 30000) g")
-    each[2].execute(NEW_FORMAT)  # from then on, the main process sends only the steps that derive an index
     each[0].execute("CREATE INDEX ON large (id)")
     each[2].execute("CREATE INDEX CONCURRENTLY ON large ((id % 100))")
     for one in each:
