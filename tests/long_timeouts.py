@@ -11,7 +11,7 @@ from tests.tiny_thresholds import replace_constants
 
 TIMEOUTS = {
     "frontend.services.region": {"ANSWER_SECONDS_MAX": 3600.0, "MISSED_SECONDS": 3600.0, "PROBES_MAX": 10**6},
-    "journal.remote.channel": {"SILENT_SECONDS": 3600.0},
+    "journal.channel": {"SILENT_SECONDS": 3600.0},
 }
 
 if __name__ == "__main__":

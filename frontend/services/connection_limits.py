@@ -20,7 +20,7 @@ import msgspec
 
 from frontend.access.memberships import LoggedIn
 from frontend.services.region import ANSWER_SECONDS_MAX, Region
-from journal.remote.channel import Channel, Kind, Reply
+from journal.channel import Channel, Kind, Reply
 
 
 class _Request(msgspec.Struct, array_like=True):

@@ -3,7 +3,7 @@
     region.serve(SESSIONS, lambda link, database, reply: reply(rows_of(database)))    once, on every node
     region.ask_all(SESSIONS, database, done)        done({node name: rows}), from the nodes that answer
 
-`region.links` has a channel (`journal.remote.channel`) to every other live node. It is empty on a single node, so
+`region.links` has a channel (`journal.channel`) to every other live node. It is empty on a single node, so
 callers skip all of this with `if region.links`. A session waits for answers with
 `frontend.session.state.region_requests.ask_region`.
 
@@ -29,8 +29,8 @@ from typing import Any
 
 import msgspec
 
+from journal.channel import SILENT_SECONDS, Body, Channel, Endpoint, Kind, Reply, Result
 from journal.configuration import Peer
-from journal.remote.channel import SILENT_SECONDS, Body, Channel, Endpoint, Kind, Reply, Result
 
 ANSWER_SECONDS_MAX = 2.0
 """How long a statement or a login waits for a node that it can do without."""

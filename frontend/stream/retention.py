@@ -18,16 +18,16 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from frontend.stream.slots import Slots
+from journal.channel import Kind
 from journal.errors import BorealError
-from journal.remote.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
     from frontend.stream.slots import Slot
+    from journal.channel import Endpoint
     from journal.event import Verdict
     from journal.log.lookup import ReadableLog
     from journal.log.timelines import Timelines
-    from journal.remote.channel import Endpoint
     from journal.runtime.replica import Replica
     from storage.view import StorageView
 

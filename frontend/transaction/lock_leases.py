@@ -21,7 +21,7 @@ from typing import Protocol
 import msgspec
 
 from frontend.transaction.locks import KEY_SHARE, LockKey
-from journal.remote.channel import Channel, Kind
+from journal.channel import Channel, Kind
 
 Request = tuple[LockKey, int]
 """A key, and a lock strength with the flags of `frontend.transaction.remote_locks`."""

@@ -42,7 +42,7 @@ from frontend.transaction.locks import (
     Waiter,
     strength_of,
 )
-from journal.remote.channel import Kind
+from journal.channel import Kind
 from storage.catalog.objects import is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.optimizations import ENABLED

@@ -193,7 +193,7 @@ class CatchUp:
                 elif isinstance(message, FeedRecords):
                     await self._take(peer, message)
                     member.require_room()  # only between messages, when all that was appended has been published
-                    await asyncio.sleep(0)  # reading a frame that is already buffered does not yield
+                    await asyncio.sleep(0)  # taking a message that has already arrived does not yield
                 elif isinstance(message, FeedCut):
                     await self._end(peer, message)
                     return True

@@ -1,4 +1,4 @@
-"""A feed over a network connection, which sends event log records for the receiver to verify.
+"""A feed over a channel, which sends event log records for the receiver to verify.
 
     request(position) ─▶ header with the membership ─▶ records … ─▶ cut: resume Raft after this entry
 
@@ -9,7 +9,8 @@ Raft log. Nodes that are not members follow the journal through `journal.remote.
 
 Records are sent as the event log holds them, without decoding or encoding events. The receiver verifies the position,
 timestamp and hash chain of every event (`EventLog.append_record`), so a feed can lag but cannot deliver wrong data. Any
-member can serve a feed. TCP flow control limits the data in flight to a few hundred kilobytes.
+member can serve a feed. Each message is the reply to a request, and the receiver keeps `WINDOW` requests open, which
+limits the data in flight.
 
 **The load on the serving member** is bounded, because its event loop also serves clients and the leader. One step sends
 `BATCH_BYTES` (or a single larger record) and takes one or two milliseconds if the events are small. The feed then
@@ -22,21 +23,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import ssl
-from collections.abc import AsyncGenerator, Callable, Generator, Iterator
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable, Iterator
+from functools import partial
 
 import msgspec
 
 from journal.adjudication.state_machine import StateMachine
+from journal.callbacks import resolve_future
+from journal.channel import Channel, Endpoint, Kind, Reply
 from journal.configuration import Configuration, Peer
-from journal.environment import Environment
-from journal.errors import BorealError, CorruptData
+from journal.errors import BorealError
 from journal.feeds.base_transfer import BaseEnd, BasePiece, BaseSnapshotProvider, BaseWanted, read_base
-from journal.frames import read_frame, write_frame
 from journal.log.event_log import EventLog, RecordBoundary
+from journal.log.lookup import read_batch
 from journal.log.timelines import Timelines
 from journal.raft.membership import Membership
-from journal.raft.transport import dial
+from journal.raft.transport import FEED
 
 logger = logging.getLogger(__name__)
 
@@ -47,31 +50,27 @@ PAUSE_SECONDS_MIN = 0.001
 PAUSE_SECONDS_MAX = 0.1
 """Upper limit on a pause, in case the preceding step was itself delayed, for example by the host."""
 FEEDS_MAX = 64
+WINDOW = 8
 SILENCE_SECONDS_MAX = 5.0
 _CUT_SECONDS_MAX = 1.0
 
 
 class FeedRequest(msgspec.Struct, array_like=True):
-    """The first frame that a consumer sends after the hello.
+    """A request for the next message of a feed. A channel has one feed, which its first request defines.
 
     Attributes:
         position: The first position to send.
-        until_cut: Always True. Earlier releases require the field.
         parts_known: Number of parts of the event at `position` that the consumer already has.
         base: The part of the base snapshot to send instead of events, if any.
-        needs_tables: False if a base snapshot of only the system keys will do. It is a field of its own, which earlier
-            releases ignore, because they reject `BaseWanted.SYSTEM_FILES`.
     """
 
     position: int
-    until_cut: bool
     parts_known: int = 0
     base: BaseWanted = BaseWanted.NOTHING
-    needs_tables: bool = True
 
 
 class FeedHeader(msgspec.Struct, array_like=True, tag=1):
-    """The response to a `FeedRequest`.
+    """The first message of a feed.
 
     Attributes:
         refused: The reason for rejecting the request, or empty if data follows.
@@ -87,10 +86,9 @@ class FeedHeader(msgspec.Struct, array_like=True, tag=1):
 
 
 class FeedRecords(msgspec.Struct, array_like=True, tag=2):
-    """Zero or more event log records as (kind, Raft index, payload), and the sender's closed timestamp."""
+    """Zero or more event log records as (kind, Raft index, payload)."""
 
     records: list[tuple[int, int, bytes]]
-    closed_us: int
 
 
 class FeedCut(msgspec.Struct, array_like=True, tag=3):
@@ -120,16 +118,15 @@ class FeedRefused(BorealError):
 
 
 FeedMessage = FeedHeader | FeedRecords | FeedCut | BasePiece | BaseEnd
-_encode = msgspec.msgpack.Encoder().encode
-_decode_request = msgspec.msgpack.Decoder(FeedRequest).decode
-_decode_message = msgspec.msgpack.Decoder(FeedMessage).decode
+_NEXT = Kind[FeedRequest, FeedMessage]("log.feed")
+_Requests = asyncio.Queue[Reply]
 
 
 class FeedServer:
     """Serves the feeds of one replica, at most `FEEDS_MAX` at a time.
 
     Args:
-        closed_us: Returns the closed timestamp.
+        spawn: Starts a background task.
         leads: Checks whether the replica is the leader.
         cut: Returns the newest cut, whose position the server fills in.
 
@@ -139,54 +136,61 @@ class FeedServer:
 
     def __init__(
         self,
-        environment: Environment,
+        endpoint: Endpoint,
         events: EventLog,
         machine: StateMachine,
         membership: Membership,
-        closed_us: Callable[[], int],
+        spawn: Callable[[Coroutine[None, None, None]], object],
         leads: Callable[[], bool],
         cut: Callable[[], FeedCut],
     ) -> None:
-        self._disk = environment.disk
-        self._monotonic = environment.clock.monotonic
+        self._disk = endpoint.environment.disk
+        self._monotonic = endpoint.environment.clock.monotonic
         self._events = events
         self._machine = machine
         self._membership = membership
-        self._closed_us = closed_us
+        self._spawn = spawn
         self._leads = leads
         self._cut = cut
         self._count = 0
         self.base: BaseSnapshotProvider | None = None
+        self._requests: dict[Channel, _Requests] = {}
+        endpoint.serve(_NEXT, self._on_request)
 
-    async def serve(self, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve one feed connection until it ends.
+    def _on_request(self, channel: Channel, request: FeedRequest, reply: Reply) -> None:
+        if (requests := self._requests.get(channel)) is None:
+            requests = self._requests[channel] = _Requests()
+            channel.may_be_silent = True  # a slow fsync at the receiver must not restart a long transfer
+            channel.on_closed.append(lambda _: self._requests.pop(channel).put_nowait(reply))  # wakes `_send`
+            self._spawn(self._serve(channel, request, requests))
+        if requests.qsize() < WINDOW:
+            requests.put_nowait(reply)
+        else:
+            channel.close()
 
-        Raises:
-            OSError: The connection failed.
-            ValueError: The peer sent an invalid request.
-        """
-        request, events = _decode_request(await read_frame(reader)), self._events
+    async def _serve(self, channel: Channel, request: FeedRequest, requests: _Requests) -> None:
+        events, send = self._events, partial(self._send, channel, requests)
         refused, begins_later = self._refusal(request), request.position < events.first_position
         header = FeedHeader(refused, self._membership.configuration, self._leads(), begins_later, events.timelines)
-        write_frame(writer, _encode(header))
+        requests.get_nowait()(header)
         if refused:
             level = logging.INFO if begins_later else logging.WARNING  # the peer then asks for the base snapshot
-            logger.log(level, "refused a feed request from %s: %s", name, refused)
-            await writer.drain()
+            logger.log(level, "refused a feed request from %s: %s", channel.name, refused)
             return
         self._count += 1
         try:
             if request.base is BaseWanted.NOTHING:
-                await self._send(writer, self._until_cut(request.position, request.parts_known))
-            elif request.base is BaseWanted.FILES and self.base is not None:
+                await send(self._until_cut(request.position, request.parts_known))
+            elif request.base is not BaseWanted.BEGINNING and self.base is not None:
                 async with self.base.lend() as directory:
-                    await self._send(writer, read_base(self._disk, directory))
-                    write_frame(writer, _encode(BaseEnd(events.beginning)))
+                    await send(read_base(self._disk, directory))
+                    await send([BaseEnd(events.beginning)])
             else:
-                write_frame(writer, _encode(BaseEnd(events.beginning)))
-            await writer.drain()
-        except (BorealError, IndexError) as error:  # the next events to send may have been removed
-            logger.info("the feed to %s ended: %s", name, error)
+                await send([BaseEnd(events.beginning)])
+        except (BorealError, IndexError, OSError) as error:  # the next events to send may have been removed
+            logger.info("the feed to %s ended: %s", channel.name, error)
+            channel.flush()
+            channel.close()
         finally:
             self._count -= 1
 
@@ -194,10 +198,10 @@ class FeedServer:
         first, last = self._events.first_position, self._machine.frontier.position
         if self._count >= FEEDS_MAX:
             return f"this member is already serving the maximum of {FEEDS_MAX} feeds"
-        if request.base is BaseWanted.FILES:
+        if request.base in (BaseWanted.FILES, BaseWanted.SYSTEM_FILES):
             if self.base is None:
                 return "this member has no base snapshot"
-            if request.needs_tables and not self.base.has_tables:
+            if request.base is BaseWanted.FILES and not self.base.has_tables:
                 return 'this member has no tables; if no member has, the new one needs roles = ["journal"] too'
         if request.base is not BaseWanted.NOTHING:
             return ""
@@ -207,17 +211,18 @@ class FeedServer:
             return f"position {request.position} is ahead of this member's, which is {last}"
         return ""
 
-    async def _send(self, writer: asyncio.StreamWriter, messages: Iterator[FeedMessage]) -> None:
+    async def _send(self, channel: Channel, requests: _Requests, messages: Iterable[FeedMessage]) -> None:
         """Send the messages, and sleep between them to keep the feed within its share of the event loop's time."""
         worked_seconds, began = 0.0, self._monotonic()
         for message in messages:
-            if writer.is_closing():  # uvloop would raise RuntimeError
-                raise ConnectionResetError("the peer has closed the feed")
-            write_frame(writer, _encode(message))
-            if isinstance(message, FeedCut):
-                return
             worked_seconds += self._monotonic() - began
-            await writer.drain()
+            reply = await requests.get()
+            if channel.is_closed:
+                raise ConnectionResetError("the peer has closed the feed")
+            began = self._monotonic()
+            reply(message)
+            channel.flush()
+            worked_seconds += self._monotonic() - began
             pause_seconds = worked_seconds * (self._count / LOOP_SHARE - 1)
             if pause_seconds < PAUSE_SECONDS_MIN:
                 await asyncio.sleep(0)
@@ -243,39 +248,21 @@ class FeedServer:
         """Yield the records of published events up to the Raft index `index_max`. Return the next position."""
         place: RecordBoundary | None = None
         while position <= (end := self._machine.frontier.position):
-            batch: list[tuple[int, int, bytes]] = []
-            size = 0
-            for record, last, is_complete, behind in self._events.records(position, place, read_bytes=BATCH_BYTES):
-                if last > end or record.index > index_max:
-                    break
-                place = behind
-                if skip:
-                    skip -= 1
-                    continue
-                batch.append((record.kind, record.index, record.payload))
-                size += len(record.payload)
-                position = last + is_complete
-                if size >= BATCH_BYTES:
-                    break
-            yield FeedRecords(batch, self._closed_us())
+            read = read_batch(self._events, position, place, end, BATCH_BYTES)
+            batch = [each for each in read if each.last <= end and each.record.index <= index_max]
             if not batch:
                 break
+            _, last, is_complete, place = batch[-1]
+            yield FeedRecords([(record.kind, record.index, record.payload) for record, *_ in batch[skip:]])
+            position, skip = last + is_complete, max(0, skip - len(batch))
         return position
 
 
 class FeedClient:
-    """Opens feed connections to peers.
+    """Opens feeds from peers."""
 
-    Args:
-        name: This node's name.
-        tls: The client TLS context, or None for an unencrypted connection.
-    """
-
-    def __init__(self, environment: Environment, cluster: str, name: str, tls: ssl.SSLContext | None = None) -> None:
-        self._environment = environment
-        self._cluster = cluster
-        self._name = name
-        self._tls = tls
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
 
     async def open(
         self, peer: Peer, position: int, parts_known: int = 0, *, base: BaseWanted = BaseWanted.NOTHING
@@ -289,25 +276,22 @@ class FeedClient:
         Raises:
             OSError: The connection failed or was idle for too long.
             FeedRefused: The peer rejected the request.
-            CorruptData: The peer sent a message that cannot be decoded.
         """
-        reader, writer = await dial(self._environment, self._cluster, self._name, peer, "feed", self._tls)
+        channel, request = await self._endpoint.connect(peer, FEED), FeedRequest(position, parts_known, base)
+        replies: deque[asyncio.Future[FeedMessage | None]] = deque()
         try:
-            needs_tables = base is not BaseWanted.SYSTEM_FILES
-            wanted = base if needs_tables else BaseWanted.FILES
-            write_frame(writer, _encode(FeedRequest(position, True, parts_known, wanted, needs_tables)))
             while True:
+                while len(replies) < WINDOW:
+                    replies.append(asyncio.Future())
+                    channel.request(_NEXT, request, partial(resolve_future, replies[-1]))
                 async with asyncio.timeout(SILENCE_SECONDS_MAX):
-                    frame = await read_frame(reader)
-                message = _decode_message(frame)
+                    message = await replies.popleft()
+                if message is None:
+                    raise ConnectionError(f"the feed of {peer.name} ended")
                 if isinstance(message, FeedHeader) and message.refused:
                     raise FeedRefused(f"{peer.name}: {message.refused}", begins_later=message.begins_later)
                 yield message
                 if isinstance(message, FeedCut | BaseEnd):
                     return
-        except asyncio.IncompleteReadError as error:
-            raise ConnectionError(f"the feed of {peer.name} ended") from error
-        except (msgspec.MsgspecError, ValueError) as error:
-            raise CorruptData(f"the feed of {peer.name} could not be decoded: {error}") from error
         finally:
-            writer.close()
+            channel.close()

@@ -12,6 +12,7 @@ from journal.log.timelines import Timelines
 
 HEADS_PER_STEP = 500
 REST_SECONDS = 0.001
+_READ_BYTES_MIN = 64 << 10
 RECORDS_BYTES = 256 << 10
 """Bytes of records to read in one step, which takes less than a millisecond."""
 
@@ -179,3 +180,23 @@ def author_of(log: ReadableLog, txid: int, times: tuple[int, int]) -> Generator[
         place = found[-1].place
         yield REST_SECONDS
     return None
+
+
+def read_batch(
+    log: ReadableLog, position: int, after: RecordBoundary | None, through: int, size: int, after_lsn: int = 0
+) -> list[LocatedRecord]:
+    """Return about `size` bytes of the records with events from `position` to `through`, to send to another node.
+
+    Records that end at or before `after_lsn` are left out. `after` and the errors are those of `EventLog.records`.
+    """
+    batch = []
+    for located in log.records(position, after, read_bytes=max(size, _READ_BYTES_MIN)):
+        record, _, _, end = located
+        if record.term > through:
+            break
+        if end.lsn > after_lsn:
+            batch.append(located)
+            size -= len(record.payload)
+            if size <= 0:
+                break
+    return batch

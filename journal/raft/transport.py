@@ -22,8 +22,8 @@ certificate, and the name in the hello must appear in the certificate.
 A hello also carries the sender's history. A member sends nothing more until it has accepted the peer's own hello, so
 both have compared their histories before either gets a message (`journal.runtime.histories`).
 
-A hello may instead request a feed (`journal.feeds.remote_feed`). Such a connection carries nothing else, so
-megabytes of history never delay a heartbeat, and TCP flow control limits the sender to the reader's pace.
+A hello may instead open a channel (`journal.channel`). It carries no Raft messages, so megabytes of history never delay
+a heartbeat.
 """
 
 from __future__ import annotations
@@ -54,7 +54,9 @@ PROTOCOL_VERSION = 6
 """Nodes with different versions refuse each other, because they could reach different verdicts."""
 FULL_STOP = "builds before 0.2.0 need a full stop, as does any change of protocol: stop all nodes to upgrade"
 CHANNEL = "channel"
-"""The purpose of a connection from a node that is not a member (`journal.remote.channel`)."""
+"""The purpose of a connection from a node that is not a member (`journal.channel`)."""
+FEED = "feed"
+"""The purpose of a channel for catch-up, which is also accepted by witnesses and by members that are starting."""
 PEERS_MAX = 64
 """Maximum number of peers, including provisional ones that are not in this node's configuration yet."""
 INBOX_MESSAGES_MAX = 10_000
@@ -193,7 +195,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[float, int, dict[str, Any]]).decode
 _decode_turned_away = msgspec.msgpack.Decoder(TurnedAway).decode
 
-FeedHandler = Callable[[str, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+ChannelHandler = Callable[[Hello, PeerReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 def _is_clogged(writer: asyncio.StreamWriter) -> bool:
@@ -336,8 +338,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._annotate: Callable[[Message], None] = lambda message: None
         self._lost: Callable[[str], None] = lambda name: None
         self.on_side_message: Callable[[str, SideMessage], None] = lambda name, message: None
-        self.on_feed: FeedHandler | None = None
-        self.on_channel: Callable[[Hello, PeerReader, asyncio.StreamWriter], Awaitable[None]] | None = None
+        self.on_feed: ChannelHandler | None = None
+        self.on_channel: ChannelHandler | None = None
         self.identity = 0
         self.own_membership: Callable[[], OwnMembership | None] = lambda: None
         self.has_wrong_directory: Callable[[str, int, Added], bool] = lambda name, identity, added: False
@@ -651,7 +653,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         try:
             hello = await read_hello(reader)
             secured = writer if self._server_tls is not None else None
-            refusal = hello_refusal(hello, self._cluster, ("raft", "feed", CHANNEL), secured)
+            refusal = hello_refusal(hello, self._cluster, ("raft", FEED, CHANNEL), secured)
             if not refusal and hello.purpose == "raft":
                 answer = self._turned_away(hello)
                 if answer is not None:
@@ -670,13 +672,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self._refusals.append(refusal)
                 return
             reader.introduced()
-            if hello.purpose == "feed":
-                if self.on_feed is not None:
-                    await self.on_feed(hello.name, reader, writer)
-                return
-            if hello.purpose == CHANNEL:
-                if self.on_channel is not None:
-                    await self.on_channel(hello, reader, writer)
+            if hello.purpose != "raft":
+                if accept := self.on_feed if hello.purpose == FEED else self.on_channel:
+                    await accept(hello, reader, writer)
                 return
             name = hello.name
             older, self._inbound_of[name] = self._inbound_of.get(name), writer

@@ -22,6 +22,7 @@ from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
 from journal.callbacks import result_of
+from journal.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.clock import HybridClock
 from journal.configuration import Peer
 from journal.errors import BorealError
@@ -29,7 +30,6 @@ from journal.event import Event, Outcome, Proposal, Verdict, decode_proposal
 from journal.proposals.transaction_status import TransactionStatus
 from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
 from journal.remote.follower import EventsUnavailable as EventsUnavailable
 from journal.remote.follower import Follower

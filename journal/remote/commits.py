@@ -26,6 +26,7 @@ from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.conflict_keys import STRENGTH
 from journal.adjudication.staging import StagedTransaction
 from journal.callbacks import result_of
+from journal.channel import Channel, Kind, encode
 from journal.clock import HybridClock
 from journal.errors import NodeFatal
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_writes, encode_proposal
@@ -33,7 +34,6 @@ from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback
 from journal.raft.forwarding import REFUSALS
 from journal.remote import messages
-from journal.remote.channel import Channel, Kind, encode
 from journal.remote.follower import Follower
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Decided, Status

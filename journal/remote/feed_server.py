@@ -24,6 +24,7 @@ import msgspec
 
 from journal.adjudication.conflict_keys import STRENGTH
 from journal.adjudication.staging import StagedTransaction
+from journal.channel import Body, Channel, Endpoint, Kind, Reply, encode
 from journal.event import (
     FIRST_TABLE,
     JOURNAL_ONLY,
@@ -41,7 +42,6 @@ from journal.log.event_log import Part, RecordBoundary
 from journal.log.event_records import KIND_EVENTS, bodies_of
 from journal.reads.barriers import ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, encode
 from journal.remote.messages import Page, Publish, Read, Staged
 from journal.remote.relays import RESPONSIVE_SECONDS, UNSENT_BYTES_MAX, RelayTrees, deliver
 from journal.remote.shares import EVERYTHING, Divider, HotKeys

@@ -30,11 +30,11 @@ from operator import itemgetter
 
 from journal.adjudication.early_apply import PAUSE_SECONDS, EarlyApplyQueue, EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
+from journal.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.configuration import Peer
 from journal.errors import NodeFatal
 from journal.event import NO_PROVENANCE, Event, Write, decode_writes
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Delivery, Page, Publish, Read, RelayedStatus, Staged, Status
 from journal.remote.relays import RelayLinks

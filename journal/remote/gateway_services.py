@@ -14,8 +14,8 @@ import logging
 import math
 from collections.abc import Callable
 
+from journal.channel import Channel, Endpoint, Reply
 from journal.configuration import Peer
-from journal.remote.channel import Channel, Endpoint, Reply
 from journal.remote.messages import JOB_LEASE, SQL_MEMBERS, TRANSACTION_ID
 from journal.runtime.replica import Replica
 

@@ -17,8 +17,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 
+from journal.channel import Channel, Endpoint
 from journal.configuration import Peer
-from journal.remote.channel import Channel, Endpoint
 from journal.remote.messages import STATUS, Status
 from journal.runtime.lifecycle import Lifetime
 

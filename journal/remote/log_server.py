@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from functools import partial
 
+from journal.channel import Channel, Endpoint, Reply
 from journal.log.event_log import EventLog, EventPlace
-from journal.log.lookup import RECORDS_BYTES
-from journal.remote.channel import Channel, Endpoint, Reply
+from journal.log.lookup import RECORDS_BYTES, read_batch
 from journal.remote.messages import FIND, RECORDS, Answer, Extent, Find, Records, SentRecord
 from journal.runtime.replica import Replica
 
@@ -69,17 +69,9 @@ def _find(log: EventLog, request: Find) -> EventPlace:
 
 
 def _records(log: EventLog, request: Records) -> list[SentRecord]:
-    records: list[SentRecord] = []
     if request.position < log.first_position:
-        return records
+        return []
     size = max(1, min(request.size, RECORDS_BYTES))
     after = log.boundary_near(request.after_lsn) if request.after_lsn else None
-    for record, last, _, place in log.records(request.position, after, read_bytes=RECORDS_BYTES):
-        if record.term > request.through:
-            break
-        if place.lsn > request.after_lsn:
-            records.append((record.kind, record.term, last, place.lsn, record.payload))
-            size -= len(record.payload)
-            if size <= 0:
-                break
-    return records
+    batch = read_batch(log, request.position, after, request.through, size, request.after_lsn)
+    return [(record.kind, record.term, last, place.lsn, record.payload) for record, last, _, place in batch]

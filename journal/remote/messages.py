@@ -10,12 +10,12 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from journal.channel import Kind
 from journal.configuration import Peer
 from journal.event import Event, Fragment, Proposal, Verdict
 from journal.log.event_log import EventPlace, LookupKey
 from journal.log.timelines import Timelines
 from journal.proposals.transaction_status import TransactionStatus
-from journal.remote.channel import Kind
 from journal.remote.shares import Interest
 
 REMOVED = -1

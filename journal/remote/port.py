@@ -16,13 +16,13 @@ from collections.abc import Callable, Coroutine
 import msgspec
 
 from journal.adjudication.conflict_keys import strengths_of
+from journal.channel import Channel, Endpoint, Reply, encode
 from journal.errors import CorruptData
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_writes
 from journal.frames import PeerReader, write_frame
 from journal.raft.transport import Hello, Welcome
 from journal.reads.barriers import ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Channel, Endpoint, Reply, encode
 from journal.remote.feed_server import FeedServer
 from journal.remote.log_server import LogServer
 from journal.remote.messages import Confirmed, Decided, Status

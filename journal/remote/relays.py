@@ -31,8 +31,8 @@ from itertools import chain, islice
 import msgspec
 from msgspec import Raw
 
+from journal.channel import Channel, Endpoint, Reply, encode
 from journal.configuration import Peer
-from journal.remote.channel import Channel, Endpoint, Reply, encode
 from journal.remote.messages import (
     ADOPT,
     ATTACH,

@@ -28,8 +28,8 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
+from journal.channel import encode
 from journal.event import FIRST_TABLE, JOURNAL_ONLY, Event, Write, WriteKind, decode_writes, encode_writes
-from journal.remote.channel import encode
 
 WITHHELD = b"\xc1"
 """Stands for a value that was not sent. A reader that mistakes a real value for it only has to fetch that value."""

@@ -9,6 +9,7 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator
 
+from journal.channel import Endpoint
 from journal.configuration import Peer
 from journal.errors import NodeFatal
 from journal.event import Event, Outcome, Verdict
@@ -37,7 +38,6 @@ from journal.runtime.compaction import LogCompactor
 from journal.runtime.core import Core
 from journal.runtime.members import Members
 from journal.runtime.proposer import Proposer
-from journal.runtime.reads import Reads
 from journal.runtime.recovery import adjudicator_for
 
 STALLED_SECONDS_MAX = 20.0
@@ -54,6 +54,7 @@ class Feeds:
 
     Attributes:
         events: The event log.
+        endpoint: This member's end of the feeds' channels.
         server: Serves the peers' requests.
     """
 
@@ -61,7 +62,6 @@ class Feeds:
         self,
         core: Core,
         applier: Applier,
-        reads: Reads,
         members: Members,
         proposer: Proposer,
         keeper: LogCompactor,
@@ -83,16 +83,16 @@ class Feeds:
         self._proposer = proposer
         self._stalled_since: dict[tuple[int, int], float] = {}
         self._keeper = keeper
-        self._tls = tls
         self._joins = False
         self._task: asyncio.Task[None] | None = None
         self.events = core.events
+        self.endpoint = Endpoint(core.environment, core.settings.cluster, core.settings.name, "", client_tls=tls)
         self.server = FeedServer(
-            core.environment,
+            self.endpoint,
             core.events,
             core.machine,
             core.membership,
-            lambda: reads.closed_us,
+            core.lifetime.spawn,
             lambda: core.consensus.is_leader,
             self.cut,
         )
@@ -162,10 +162,9 @@ class Feeds:
 
     async def _catch_up(self) -> None:
         disk, directory = self._environment.disk, self._settings.directory
-        client = FeedClient(self._environment, self._settings.cluster, self._settings.name, self._tls)
         try:
             write_mark(disk, directory, CatchUpMarker.JOINING if self._joins else CatchUpMarker.BEHIND)
-            await CatchUp(client, self, lambda: self._lifetime.running).run()
+            await CatchUp(FeedClient(self.endpoint), self, lambda: self._lifetime.running).run()
         except asyncio.CancelledError:
             raise
         except BaseException as error:

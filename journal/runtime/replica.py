@@ -281,7 +281,7 @@ class Replica:
         self.propose, self.submit = proposer.propose, proposer.submit
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
         self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed, self.histories.prepare_removal)
-        self.feeds = Feeds(core, applier, reads, members, proposer, keeper, self._client_tls)
+        self.feeds = Feeds(core, applier, members, proposer, keeper, self._client_tls)
         synchronizer = (environment.synchronizer or synchronizer_for)(lifetime.loop, log.file)
         self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper)
 
@@ -308,7 +308,7 @@ class Replica:
         # During a catch-up, the events are ahead of a Raft log that may end with entries that never committed.
         self.log.applied_index = lambda: consensus.committed_index if applier.is_suspended else applier.index
         transport.on_side_message = self._on_side_message
-        transport.on_feed = self.feeds.server.serve
+        transport.on_feed = self.feeds.endpoint.accept
         applier.on_membership = members.on_applied
         applier.on_progress = self.reads.on_progress
         applier.start_compaction = self.keeper.begin
@@ -360,6 +360,7 @@ class Replica:
         self._answer_all(reason)
         self.feeds.stop()
         await self.transport.stop()
+        await self.feeds.endpoint.close()
         await self.lifetime.ended()
         await self.driver.close()
         if self.lifetime.failed.done():

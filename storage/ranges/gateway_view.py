@@ -20,8 +20,8 @@ from operator import attrgetter
 from pathlib import Path
 from typing import cast
 
+from journal.channel import Endpoint
 from journal.event import Event
-from journal.remote.channel import Endpoint
 from storage import waiting
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs

@@ -46,7 +46,7 @@ from storage.ranges.reports import (
 )
 
 if TYPE_CHECKING:
-    from journal.remote.channel import Channel, Endpoint, Reply
+    from journal.channel import Channel, Endpoint, Reply
     from storage.catalog.databases import Catalogs
     from storage.view import StorageView
 

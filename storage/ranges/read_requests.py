@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import msgspec
 
+from journal.channel import Kind
 from journal.feeds.base_transfer import BasePiece
-from journal.remote.channel import Kind
 from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import StorageNodeRecord
 from storage.ranges.reports import Overview, StorageReport

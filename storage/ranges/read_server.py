@@ -21,8 +21,8 @@ from zlib import crc32
 
 import msgspec
 
+from journal.channel import Channel, Endpoint, Kind, Reply, encode
 from journal.errors import CorruptData
-from journal.remote.channel import Channel, Endpoint, Kind, Reply, encode
 from storage.cache.column_pages import ColumnScan, RowScan, columns_of, size_of
 from storage.cache.pages import AFTER_VERSIONS, PAGE_ROWS, pack, unpack
 from storage.encoding import keys

@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
+from journal.channel import Body, Kind
 from journal.errors import BorealError
 from journal.event import Event, encode_event_body
 from journal.log.event_log import EventPlace, LocatedEvent, LocatedRecord, LookupKey, RecordBoundary
@@ -22,7 +23,6 @@ from journal.log.event_records import EVENT_PREFIX_BYTES, OPEN_KINDS
 from journal.log.lookup import RECORDS_BYTES
 from journal.log.segment import Record
 from journal.log.timelines import Timelines
-from journal.remote.channel import Body, Kind
 from journal.remote.client import JournalClient
 from journal.remote.messages import FIND, RECORDS, Answer, Find, Records, SentRecord
 from storage.waiting import Pending, ReadFailed, require_waiting, wait

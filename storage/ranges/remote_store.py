@@ -25,8 +25,8 @@ from math import inf
 from typing import Any, cast
 from weakref import WeakSet
 
+from journal.channel import Kind
 from journal.event import Event
-from journal.remote.channel import Kind
 from journal.remote.shares import WITHHELD
 from storage import waiting
 from storage.cache.pages import pack

@@ -20,8 +20,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from journal.channel import Channel, Endpoint, Kind
 from journal.configuration import Peer
-from journal.remote.channel import Channel, Endpoint, Kind
 from storage import waiting
 from storage.ranges.range_map import KeyRange, RangeMap, RangeReplica, StorageNodeRecord
 from storage.ranges.read_requests import BEHIND, BUSY, GET, PIECE, TOO_OLD

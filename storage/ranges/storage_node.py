@@ -33,11 +33,11 @@ from typing import Any, NamedTuple
 import msgspec
 
 from journal.callbacks import result_of
+from journal.channel import Endpoint
 from journal.configuration import Peer
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, Proposal, WriteKind
 from journal.raft.transport import RECORD_FORMAT
-from journal.remote.channel import Endpoint
 from journal.remote.client import EventsUnavailable, JournalClient
 from journal.remote.messages import TRANSACTION_ID
 from storage.base_snapshot import link_files

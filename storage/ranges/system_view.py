@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from journal.remote.channel import Channel, Endpoint, Kind, Reply
+from journal.channel import Channel, Endpoint, Kind, Reply
 from storage.cache.pages import AFTER_VERSIONS
 from storage.catalog.objects import CATALOG_STORAGE_ID, STATISTICS_STORAGE_ID
 from storage.encoding import keys

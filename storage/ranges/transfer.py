@@ -20,9 +20,9 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+from journal.channel import Channel, Endpoint, Reply
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.feeds.base_transfer import BasePiece, BaseWriter, read_base
-from journal.remote.channel import Channel, Endpoint, Reply
 from journal.runtime.host import SystemDisk
 from journal.runtime.lifecycle import Lifetime
 from storage.base_snapshot import link_files

@@ -35,8 +35,8 @@ from frontend.wire.codec.limits import WireLimits
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
 from frontend.wire.write_batching import WriteBatcher
+from journal.channel import Endpoint
 from journal.event import Event
-from journal.remote.channel import Endpoint
 from journal.remote.gateway_services import GatewayServices
 from storage.comparison import compare
 from storage.view import StorageView

@@ -35,11 +35,11 @@ from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.services.node_leases import LeaseLost
 from frontend.wire.codec.limits import WireLimits
+from journal.channel import encode
 from journal.environment import Environment
 from journal.event import Event, Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
-from journal.remote.channel import encode
 from journal.remote.client import EventsUnavailable, JournalClient
 from journal.remote.follower import Follower
 from journal.remote.relays import RelayLinks

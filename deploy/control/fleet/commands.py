@@ -12,7 +12,7 @@ from deploy.control.fleet.identity import host_contexts, read_host
 from deploy.control.fleet.links import Body, Result, Unavailable, call_on, open_endpoint, peer_at
 from deploy.control.fleet.state import Host, Placement
 from deploy.control.service.settings import ServiceSettings
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 
 class HostStatus(msgspec.Struct):

@@ -21,7 +21,7 @@ from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterS
 from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.wake_file import HISTORY_NAME, HistoryNote, read_history
 from deploy.server.admin.api import ControlError, fetch_node_state
-from journal.remote.channel import Kind
+from journal.channel import Kind
 from journal.settings import AppliedBy
 
 logger = logging.getLogger(__name__)

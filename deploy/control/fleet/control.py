@@ -31,8 +31,8 @@ from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.clusters import SYSTEM
 from deploy.server.admin.api import read_control_file
 from journal import system
+from journal.channel import Kind
 from journal.errors import HistoryDiffers
-from journal.remote.channel import Kind
 
 logger = logging.getLogger(__name__)
 

@@ -34,8 +34,8 @@ from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
 from deploy.server.config import ConfigError
+from journal.channel import Kind
 from journal.errors import HistoryDiffers
-from journal.remote.channel import Kind
 
 logger = logging.getLogger(__name__)
 

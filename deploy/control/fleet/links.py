@@ -14,9 +14,9 @@ from deploy.control.fleet.identity import LINK
 from deploy.control.fleet.state import Placement, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
 from deploy.control.service.settings import ServiceSettings
+from journal.channel import Channel, Endpoint, Kind, Reply
 from journal.configuration import Peer
 from journal.errors import BorealError
-from journal.remote.channel import Channel, Endpoint, Kind, Reply
 from journal.runtime.host import real_environment
 
 logger = logging.getLogger(__name__)

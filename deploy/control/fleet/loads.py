@@ -8,7 +8,7 @@ from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import NodeLoad
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.supervisor import Supervisor
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 SEND_SECONDS = 1.0
 _LOADS = Kind[dict[str, dict[str, NodeLoad]], None]("loads")

@@ -35,7 +35,7 @@ from deploy.control.service.wake_file import DIFFERS_NAME
 from deploy.server.certificates import derive_secret, issue_derived
 from deploy.server.config import MemberSetting
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 logger = logging.getLogger(__name__)
 

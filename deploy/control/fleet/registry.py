@@ -18,7 +18,7 @@ from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.model import ApiError, invalid
 from deploy.control.service.operations import Caller, Operations, Response, over_quota
 from deploy.control.service.settings import ServiceSettings
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 MEMBERS = 3
 _ASLEEP = Kind[str, float]("asleep")

@@ -28,9 +28,9 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor, not_active
 from deploy.server.node.file_limits import descriptor_limit
 from frontend.errors import SqlError
+from journal.channel import Kind
 from journal.frames import read_frame, write_frame
 from journal.pending_connections import PendingConnections
-from journal.remote.channel import Kind
 from journal.runtime.host import SystemNetwork
 
 CONNECTING_MAX = 32

@@ -27,7 +27,7 @@ from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.admin.api import MemberOrder, send_admin_request
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 logger = logging.getLogger(__name__)
 

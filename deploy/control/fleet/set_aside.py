@@ -19,9 +19,9 @@ from deploy.control.service.clusters import DATA_NAME, ClusterStore
 from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.wake_file import DIFFERS_NAME, read_history, read_wake_time, write_note
 from deploy.server.admin.api import Containment, fetch_containment
+from journal.channel import Kind
 from journal.errors import HistoryDiffers
 from journal.event import ChainEnd
-from journal.remote.channel import Kind
 
 logger = logging.getLogger(__name__)
 

@@ -19,9 +19,9 @@ from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_l
 from deploy.server.backup.target import BackupError
 from deploy.server.certificates import peer_contexts
 from deploy.server.data_directory import SCRATCH_PREFIX, lock, remove_abandoned_scratch
+from journal.channel import Endpoint
 from journal.configuration import Peer
 from journal.errors import BorealError
-from journal.remote.channel import Endpoint
 from journal.runtime.host import real_environment
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents

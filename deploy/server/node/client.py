@@ -14,11 +14,11 @@ from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.context import naming
 from deploy.server.node.journal_part import CLUSTER_STATUS, JournalPart
 from frontend.stream.retention import ask_needed_us
+from journal.channel import Endpoint, Kind, Result
 from journal.configuration import Peer
 from journal.errors import BorealError
 from journal.event import Proposal, Verdict, Write
 from journal.raft.listener import PeerListener
-from journal.remote.channel import Endpoint, Kind, Result
 from journal.remote.client import JournalClient
 from journal.remote.messages import TRANSACTION_ID
 from journal.runtime.report import ClusterStatus

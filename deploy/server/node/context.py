@@ -17,9 +17,9 @@ from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.node.memory import MemoryGuard
 from deploy.server.node.worker_messages import Setup
+from journal.channel import Endpoint
 from journal.environment import Environment
 from journal.errors import BorealError
-from journal.remote.channel import Endpoint
 from journal.settings import AppliedBy
 
 RESTART_SECONDS = 60.0

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Any
 from deploy.server.node.context import NodeContext
 from deploy.server.node.readiness import Readiness
 from deploy.server.node.worker_messages import process_name
-from journal.remote.channel import Kind
+from journal.channel import Kind
 from journal.runtime.report import ClusterStatus
 from storage.maintenance import maintain
 from storage.store import NEWEST
 
 if TYPE_CHECKING:
     from deploy.server.monitoring.status import NodeStatus
+    from journal.channel import Endpoint
     from journal.errors import CorruptData
     from journal.event import Verdict, Write
     from journal.reads.barriers import ReadCallback
-    from journal.remote.channel import Endpoint
     from journal.runtime.lifecycle import Lifetime
     from storage.ranges.placer import Placer
     from storage.ranges.reports import Overview

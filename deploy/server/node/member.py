@@ -42,7 +42,7 @@ from storage.ranges.reports import Overview
 from storage.view import WRITE_BUFFER_BYTES, StorageView
 
 if TYPE_CHECKING:
-    from journal.remote.channel import Endpoint
+    from journal.channel import Endpoint
     from journal.remote.port import MemberPort
 
 logger = logging.getLogger(__name__)

@@ -68,9 +68,9 @@ from frontend.wire.codec.limits import WireLimits
 from frontend.wire.listener import Listener
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ServerTls
+from journal.channel import Kind
 from journal.configuration import Peer
 from journal.proposals.transaction_ids import TransactionIds
-from journal.remote.channel import Kind
 from journal.remote.gateway_services import JOB_LEASE_SECONDS, JobLease
 from journal.system import SOCKET_PATH_BYTES_MAX
 from storage.catalog.objects import Locale

@@ -7,7 +7,7 @@
 
 **Delays** apply to both directions of every connection that this node opened. The value is the one-way delay, half a
 round trip. A connection between members carries messages in one direction only and is opened by the sender, so each
-direction between two nodes has the delay from the sender's file. A channel (`journal.remote.channel`) carries both
+direction between two nodes has the delay from the sender's file. A channel (`journal.channel`) carries both
 directions, with the delay of the node that opened it. Opening a connection costs two round trips, as TCP and TLS would.
 
 **Cuts** behave like a lost link. Nothing reaches the peer, neither side is notified, and written data stays queued (TCP

@@ -44,8 +44,8 @@ from frontend.services.node_leases import has_left
 from frontend.services.region import ANSWER_SECONDS_MAX, Region
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
+from journal.channel import Kind
 from journal.event import Lock, LockStrength, Proposal, Verdict, Write, WriteKind
-from journal.remote.channel import Kind
 from storage.encoding import keys
 from storage.encoding.messages import LOCKS_STORAGE_ID
 from storage.store import all_pairs

@@ -21,7 +21,7 @@ from frontend.transaction.lock_modes import BLOCKS_WRITERS
 from frontend.transaction.locks import KEY_SHARE, LOOK, LockKey, LockOwner, LockTable, MustRetry
 from frontend.transaction.remote_locks import STRENGTH_MASK
 from frontend.transaction.transaction import Transaction
-from journal.remote.channel import Channel
+from journal.channel import Channel
 from storage import waiting
 
 REQUESTS_MIN = 8

@@ -47,8 +47,8 @@ from frontend.transaction.remote_locks import (
     Take,
     merged_mode,
 )
+from journal.channel import SILENT_SECONDS, Channel, Reply
 from journal.event import LockStrength, WriteKind
-from journal.remote.channel import SILENT_SECONDS, Channel, Reply
 from storage.encoding.keys import PREFIX_LENGTH
 from storage.optimizations import ENABLED
 

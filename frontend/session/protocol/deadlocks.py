@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from frontend.errors import SqlError
 from frontend.session.state.client import Client, clients_of
 from frontend.session.system.pg_locks import row_lock_waits
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from frontend.services.status_requests import ENDED
 from frontend.session.state.region_requests import ask_region
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services

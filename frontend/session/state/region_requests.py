@@ -6,7 +6,7 @@ from collections.abc import Callable, Set
 from typing import TYPE_CHECKING
 
 from frontend.services.region import ANSWER_SECONDS_MAX
-from journal.remote.channel import Body, Kind, Result
+from journal.channel import Body, Kind, Result
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client

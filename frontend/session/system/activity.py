@@ -17,7 +17,7 @@ from frontend.session.state.clock import POSTGRES_EPOCH_US
 from frontend.session.state.region_requests import ask_region
 from frontend.wire.cancellation import NODE_SHIFT
 from frontend.wire.codec.messages import admin_shutdown
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 if TYPE_CHECKING:
     import asyncio

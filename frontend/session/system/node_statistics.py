@@ -15,7 +15,7 @@ from frontend.evaluation.system_information import DatabaseActivity, StatementRo
 from frontend.services.statement_statistics import Entry, StatementStatistics
 from frontend.session.state.region_requests import ask_region
 from frontend.stream.slots import SlotCounters
-from journal.remote.channel import Kind
+from journal.channel import Kind
 from storage.catalog.objects import Table
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from frontend.session.state.client import Client, clients_of
 from frontend.session.state.region_requests import ask_region
 from frontend.transaction.lock_modes import PG_LOCKS_NAMES, ROW_EXCLUSIVE
 from frontend.transaction.locks import LockOwner
-from journal.remote.channel import Kind
+from journal.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services

@@ -10,8 +10,8 @@ from typing import Any
 
 from deploy.tools.cli.main import main
 from frontend.transaction.lock_leases import GRANT
+from journal.channel import Channel
 from journal.remote import relays
-from journal.remote.channel import Channel
 from journal.remote.client import JournalClient
 
 SHORTCUTS: dict[str, tuple[type, str, Any]] = {

@@ -20,7 +20,7 @@ from frontend.services.region import Region
 from frontend.transaction.lock_leases import GRANT, RECALL, RETURN, HeldLeases, Leases, Request
 from frontend.transaction.locks import KEY_SHARE, UPDATE, LockTable
 from frontend.transaction.remote_locks import REQUESTS_MAX, TAKE, Answer, Release, Take
-from journal.remote.channel import Channel, Kind
+from journal.channel import Channel, Kind
 from storage.view import StorageView
 
 

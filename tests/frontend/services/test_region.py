@@ -13,8 +13,8 @@ from random import Random
 from unittest.mock import patch
 
 from frontend.services.region import JOIN_SECONDS_MAX, Region
+from journal.channel import SILENT_SECONDS, Endpoint, Kind
 from journal.configuration import Peer
-from journal.remote.channel import SILENT_SECONDS, Endpoint, Kind
 from journal.runtime.host import real_environment
 from tests.simulation.loop import SimulatedLoop
 from tests.simulation.network import SimulatedNetwork

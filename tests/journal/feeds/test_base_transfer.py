@@ -135,7 +135,7 @@ def test_only_a_member_without_tables_gets_a_base_snapshot_without_tables() -> N
         source = cluster.replicas[0]
         assert isinstance(source.feeds.server.base, Keeper)
         source.feeds.server.base.has_tables = False
-        client = FeedClient(source.environment, source.settings.cluster, cluster.replicas[1].settings.name)
+        client = FeedClient(cluster.replicas[1].feeds.endpoint)
         (peer,) = [each for each in cluster.replicas[1].transport.peers if each.name == source.settings.name]
 
         async def names(wanted: BaseWanted) -> set[str]:

@@ -18,6 +18,7 @@ from typing import Any, cast
 import pytest
 
 from journal.adjudication.staging import Staging
+from journal.channel import Endpoint
 from journal.configuration import (
     Change,
     Configuration,
@@ -489,7 +490,6 @@ async def fetch(client: FeedClient, peer: Peer, position: int, log: EventLog) ->
     events: list[Event] = []
     for message in [each async for each in client.open(peer, position)]:
         if isinstance(message, FeedRecords):
-            assert message.closed_us > 0
             for record in message.records:
                 events += log.append_record(peer.name, *record)
     return events
@@ -500,7 +500,7 @@ def test_a_feed_resumes_at_any_member_across_failures() -> None:
         await cluster.followers()
         seen: list[Event] = []
         copy = EventLog(SimulatedDisk(), "/copy", segment_bytes=64 << 10)
-        client = FeedClient(simulated(SimulatedDisk()), "boreal", "storage-1")
+        client = FeedClient(Endpoint(simulated(SimulatedDisk()), "boreal", "storage-1", ""))
         peers = [cluster.peer(number) for number in range(3)]
 
         async def resume(number: int) -> None:

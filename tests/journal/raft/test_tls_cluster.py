@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from journal.channel import Endpoint
 from journal.configuration import Peer
 from journal.event import Proposal
 from journal.feeds.remote_feed import FeedClient
@@ -66,7 +67,7 @@ def test_three_members_and_a_follower_over_tls(tmp_path: Path) -> None:
         assert large.committed
 
         _, client = contexts("storage-1")
-        feeds = FeedClient(simulated(SimulatedDisk()), "boreal", "storage-1", client)
+        feeds = FeedClient(Endpoint(simulated(SimulatedDisk()), "boreal", "storage-1", "", client_tls=client))
         copy = EventLog(SimulatedDisk(), "/copy", segment_bytes=64 << 10)
         seen = [event.txid for event in await fetch(feeds, peers[0], 1, copy) if not event.more]
         assert seen[:4] == [event.txid for event in replicas[0].events.read(1) if not event.more]

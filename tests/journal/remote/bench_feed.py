@@ -23,10 +23,10 @@ import uvloop
 from deploy.server.node.process import tune_garbage_collection
 from journal.adjudication.adjudicator import Adjudicator
 from journal.callbacks import result_of
+from journal.channel import Endpoint, Kind
 from journal.configuration import Peer
 from journal.event import Event
 from journal.remote import follower, links, messages, relays
-from journal.remote.channel import Endpoint, Kind
 from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
 from journal.remote.shares import COMMON, EVERYTHING, KEYS, Divider, HotKeys, Interest, events_in

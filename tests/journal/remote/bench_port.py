@@ -24,9 +24,9 @@ import uvloop
 
 from deploy.server.node.process import tune_garbage_collection
 from journal.adjudication.adjudicator import Adjudicator
+from journal.channel import Channel, Endpoint, Kind, Reply, encode
 from journal.configuration import Peer
 from journal.event import Event, Proposal, Verdict
-from journal.remote.channel import Channel, Endpoint, Kind, Reply, encode
 from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
 from journal.runtime.host import real_environment

@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
+from journal.channel import Endpoint
 from journal.environment import Environment
-from journal.remote.channel import Endpoint
 from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
 from journal.runtime.host import SystemClock

@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
+from journal.channel import Kind
 from journal.event import Event, Fragment, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind, encode_writes
 from journal.proposals.transaction_status import TransactionStatus
 from journal.remote import client as client_module
 from journal.remote import commits, feed_server, links, messages, port, relays
-from journal.remote.channel import Kind
 from journal.remote.client import EventsUnavailable, JournalClient
 from journal.remote.shares import EVERYTHING
 from journal.runtime.replica import Replica

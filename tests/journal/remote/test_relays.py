@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
+from journal.channel import Channel, Reply
 from journal.configuration import Peer
 from journal.event import Outcome, Proposal, Verdict
 from journal.remote import follower, links, messages, relays
-from journal.remote.channel import Channel, Reply
 from journal.remote.client import JournalClient
 from tests.journal.cluster import free_ports, put
 from tests.journal.remote.ports import PortCluster, with_ports

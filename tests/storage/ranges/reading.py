@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
+from journal.channel import Channel, Endpoint, Reply
 from journal.errors import CorruptData
 from journal.event import Event, Write, WriteKind
-from journal.remote.channel import Channel, Endpoint, Reply
 from journal.runtime.host import real_environment
 from loadtest.target import free_port
 from storage.encoding.bounds import Bounds

@@ -9,9 +9,9 @@ from typing import Any, cast
 
 import pytest
 
+from journal.channel import Endpoint
 from journal.errors import CorruptData
 from journal.event import Write, WriteKind
-from journal.remote.channel import Endpoint
 from storage.encoding import keys
 from storage.encoding.bounds import NO_KEYS
 from storage.encoding.messages import notification_key

@@ -20,8 +20,8 @@ from click.testing import CliRunner
 
 from deploy.control.fleet.identity import read_host
 from deploy.tools.cli.main import main
+from journal.channel import Endpoint
 from journal.configuration import Peer
-from journal.remote.channel import Endpoint
 from journal.runtime.host import real_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, refused

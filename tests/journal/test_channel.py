@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
+from journal.channel import Endpoint, Kind
 from journal.configuration import Peer
-from journal.remote.channel import Endpoint, Kind
 from journal.runtime.host import real_environment
 from loadtest.target import free_port
 
