@@ -31,10 +31,11 @@ def refusal(node: Server, sql: str) -> str:
 
 @pytest.mark.long
 def test_new_records_wait_for_the_last_member() -> None:
-    with region(is_split=True) as (first, _, last):
-        first.stop()
-        first.module = NEXT_RELEASE
-        first.start()
+    with region(is_split=True) as (first, second, last):
+        for node in (first, second):
+            node.stop()
+            node.module = NEXT_RELEASE
+            node.start()
         attempt = partial(refusal, first)
         assert not attempt(TABLE)
         while attempt(NEW) != "n3 runs an earlier release.":
@@ -42,7 +43,8 @@ def test_new_records_wait_for_the_last_member() -> None:
         last.stop()
         first.stop()
         first.start()
-        assert attempt(NEW) == "n3 runs an earlier release, or has not connected since this node started."
+        while attempt(NEW) != "n3 runs an earlier release, or has not connected since this node started.":
+            time.sleep(0.1)
         assert not attempt("CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1")
         last.module = NEXT_RELEASE
         last.start()
