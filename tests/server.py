@@ -2,8 +2,8 @@
 
 With `SCALE_OUT=1` in the environment, every `Server` that is not given `roles` or `members` is a stateless gateway over
 its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `LOCAL_GATEWAY=1`, such a
-`Server` instead has a worker process, which gets all its sessions (`tests.worker_sessions`). With `PORTABLE=1`, every
-`Server` runs on the portable operating system layer (`tests.portable`).
+`Server` instead has a worker process, which gets all its sessions (`tests.local_gateway_sessions`). With `PORTABLE=1`,
+every `Server` runs on the portable operating system layer (`tests.portable`).
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from tests.portable import PORTABLE
 from tests.stopwatch import stopwatch
 
 CHECKOUT = Path(__file__).parent.parent
-OLDEST_PEER = "ce78f744"
-"""The first commit with the current `PROTOCOL_VERSION`, from which rolling upgrades are tested."""
+NEXT_RELEASE = "tests.next_release"
+"""The `Server.module` to which rolling upgrades are tested."""
 READY_SECONDS_MAX = 30.0
 LIBRARIES = "aiohttp.web, sqlglot, uvloop, rocksdict, msgspec, cryptography.x509, prometheus_client, click, pysyncobj"
 LIBRARIES_SECONDS = 0.4
@@ -92,7 +92,7 @@ class Server(NodeProcess):
         if os.environ.get("SCALE_OUT") and not {"roles", "members"} & set(settings):
             self.become_gateway()
         elif os.environ.get("LOCAL_GATEWAY") and not {"roles", "members", "workers"} & set(settings):
-            self.settings["workers"], self.module = "2", "tests.worker_sessions"
+            self.settings["workers"], self.module = "2", "tests.local_gateway_sessions"
 
     def become_gateway(self) -> ScaleOut:
         """Make this node a stateless gateway of a new cluster before it starts, unless it is one. Return `behind`."""

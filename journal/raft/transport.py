@@ -22,8 +22,8 @@ certificate, and the name in the hello must appear in the certificate.
 A hello also carries the sender's history. A member sends nothing more until it has accepted the peer's own hello, so
 both have compared their histories before either gets a message (`journal.runtime.histories`).
 
-A hello may instead request a feed (`journal.feeds.remote_feed`). Such a connection carries nothing else, so
-megabytes of history never delay a heartbeat, and TCP flow control limits the sender to the reader's pace.
+A hello may instead open a channel (`journal.channel`). It carries no Raft messages, so megabytes of history never delay
+a heartbeat.
 """
 
 from __future__ import annotations
@@ -52,8 +52,11 @@ logger = logging.getLogger(__name__)
 
 PROTOCOL_VERSION = 6
 """Nodes with different versions refuse each other, because they could reach different verdicts."""
+FULL_STOP = "builds before 0.2.0 need a full stop, as does any change of protocol: stop all nodes to upgrade"
 CHANNEL = "channel"
-"""The purpose of a connection from a node that is not a member (`journal.remote.channel`)."""
+"""The purpose of a connection from a node that is not a member (`journal.channel`)."""
+FEED = "feed"
+"""The purpose of a channel for catch-up, which is also accepted by witnesses and by members that are starting."""
 PEERS_MAX = 64
 """Maximum number of peers, including provisional ones that are not in this node's configuration yet."""
 INBOX_MESSAGES_MAX = 10_000
@@ -83,29 +86,27 @@ _SIDE_FRAME = b"\x01"
 RECORD_FORMAT = 6
 """The newest format of the records in events that this release can read.
 
-Formats 2, 4 and 6 add catalog records (`frontend.sql.ddl.format_gate`), and format 3 adds `WriteKind.DERIVE`. Format 5
-allows ranges to be merged (`storage.ranges.placement`).
+Raise it in a release that adds catalog records (`frontend.sql.ddl.format_gate`).
 """
 
 Message = dict[str, Any]
 
 
 class Hello(msgspec.Struct, array_like=True):
-    """The first frame of every connection.
+    """The first frame of every connection. Every protocol version has this layout, so that it can explain a refusal.
 
     Attributes:
         purpose: "raft", "feed" or "channel".
         identity: Identity of the sender's data directory; 0 for feeds, which any member may request.
         added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
         host, port, witness: The sender's address and role, for peers that do not know it yet.
-        region: The sender's region label; empty for feeds and from earlier releases.
-        takes_region_messages: Always False now. If it were True, some earlier releases would send side messages that
-            this one cannot decode.
-        has_gateway: Whether the sender serves SQL and accepts channels. False from earlier releases.
+        region: The sender's region label; empty for feeds.
+        reserved: Unused.
+        has_gateway: Whether the sender serves SQL and accepts channels.
         record_format: The newest format of records that the sender can read (`RECORD_FORMAT`).
-        node_id: The sender's number in transaction IDs and in the records of its sessions. None from earlier releases.
-        window_us: The sender's conflict window, on which verdicts depend. 0 from earlier releases.
-        history: What the sender has committed. None for feeds and channels, and from earlier releases.
+        node_id: The sender's number in transaction IDs and in the records of its sessions.
+        window_us: The sender's conflict window, on which verdicts depend.
+        history: What the sender has committed. None for feeds and channels.
     """
 
     version: int
@@ -118,7 +119,7 @@ class Hello(msgspec.Struct, array_like=True):
     port: int = 0
     witness: bool = False
     region: str = ""
-    takes_region_messages: bool = False
+    reserved: bool = False
     has_gateway: bool = False
     record_format: int = 1
     node_id: int | None = None
@@ -194,7 +195,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[float, int, dict[str, Any]]).decode
 _decode_turned_away = msgspec.msgpack.Decoder(TurnedAway).decode
 
-FeedHandler = Callable[[str, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+ChannelHandler = Callable[[Hello, PeerReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 def _is_clogged(writer: asyncio.StreamWriter) -> bool:
@@ -247,7 +248,7 @@ def hello_refusal(hello: Hello, cluster: str, purposes: tuple[str, ...], tls: as
     if not (hello.name + hello.cluster).isprintable():  # The reason is logged.
         return "a peer sent a name with control characters"
     if hello.version != PROTOCOL_VERSION:
-        return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}: stop all nodes to upgrade"
+        return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}; {FULL_STOP}"
     if hello.cluster != cluster:
         return f"{hello.name} belongs to cluster {hello.cluster}, this node to {cluster}"
     if hello.purpose not in purposes:
@@ -337,8 +338,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._annotate: Callable[[Message], None] = lambda message: None
         self._lost: Callable[[str], None] = lambda name: None
         self.on_side_message: Callable[[str, SideMessage], None] = lambda name, message: None
-        self.on_feed: FeedHandler | None = None
-        self.on_channel: Callable[[Hello, PeerReader, asyncio.StreamWriter], Awaitable[None]] | None = None
+        self.on_feed: ChannelHandler | None = None
+        self.on_channel: ChannelHandler | None = None
         self.identity = 0
         self.own_membership: Callable[[], OwnMembership | None] = lambda: None
         self.has_wrong_directory: Callable[[str, int, Added], bool] = lambda name, identity, added: False
@@ -565,11 +566,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         formats = {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
         return formats | {self._own.name: RECORD_FORMAT}
 
-    def all_read(self, record_format: int) -> bool:
-        """Check whether every peer, including a witness, has told this process that it reads the format."""
-        hellos = [self._hellos.get(peer.name) for peer in self.peers]
-        return all(hello is not None and hello.record_format >= record_format for hello in hellos)
-
     def may_be_member(self, node_id: int) -> bool:
         """Check whether a member has this number, or has not told this process which it has."""
         ids = [self._hellos[name].node_id if name in self._hellos else None for name in self._peers]
@@ -657,13 +653,13 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         try:
             hello = await read_hello(reader)
             secured = writer if self._server_tls is not None else None
-            refusal = hello_refusal(hello, self._cluster, ("raft", "feed", CHANNEL), secured)
+            refusal = hello_refusal(hello, self._cluster, ("raft", FEED, CHANNEL), secured)
             if not refusal and hello.purpose == "raft":
                 answer = self._turned_away(hello)
                 if answer is not None:
                     refusal = answer.reason
                     write_frame(writer, _encode(answer))
-                elif hello.window_us not in (0, self.window_us):
+                elif hello.window_us != self.window_us:
                     refusal = (
                         f"{hello.name} has conflict_window_seconds {hello.window_us / 1e6:g}, this node "
                         f"{self.window_us / 1e6:g}; members must agree, or they would commit different transactions"
@@ -676,13 +672,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self._refusals.append(refusal)
                 return
             reader.introduced()
-            if hello.purpose == "feed":
-                if self.on_feed is not None:
-                    await self.on_feed(hello.name, reader, writer)
-                return
-            if hello.purpose == CHANNEL:
-                if self.on_channel is not None:
-                    await self.on_channel(hello, reader, writer)
+            if hello.purpose != "raft":
+                if accept := self.on_feed if hello.purpose == FEED else self.on_channel:
+                    await accept(hello, reader, writer)
                 return
             name = hello.name
             older, self._inbound_of[name] = self._inbound_of.get(name), writer

@@ -22,6 +22,7 @@ from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
 from journal.callbacks import result_of
+from journal.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.clock import HybridClock
 from journal.configuration import Peer
 from journal.errors import BorealError
@@ -29,7 +30,6 @@ from journal.event import Event, Outcome, Proposal, Verdict, decode_proposal
 from journal.proposals.transaction_status import TransactionStatus
 from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint, Kind, Reply, Result
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
 from journal.remote.follower import EventsUnavailable as EventsUnavailable
 from journal.remote.follower import Follower
@@ -162,9 +162,7 @@ class JournalClient:
 
     def member_formats(self) -> Mapping[str, int]:
         """Return the record formats that the members read, as the current member knows them. 0 means unknown."""
-        formats, channel = self.status.member_formats, self._links.channel
-        assert channel is not None
-        return {channel.name: 1} if formats is None else {channel.name: 2} | formats
+        return self.status.member_formats
 
     def now_us(self) -> int:
         """Return the journal's time (µs) as last reported. History expires by it, whatever this host's clock says."""

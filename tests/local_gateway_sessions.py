@@ -1,7 +1,7 @@
 """A node whose main process sends every PostgreSQL connection to a worker, if one is serving.
 
-`python -m tests.worker_sessions start …` is `boreal start …`. A test with one session would otherwise run in the main
-process only.
+`python -m tests.local_gateway_sessions start …` is `boreal start …`. A test with one session would otherwise run in the
+main process only.
 """
 
 from __future__ import annotations
