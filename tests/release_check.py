@@ -81,8 +81,8 @@ def main() -> int:
     commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
     began = time.monotonic()
     LOGS.mkdir(parents=True, exist_ok=True)
-    with ThreadPoolExecutor(1) as beside:  # The tests on hosts run one at a time, and mostly wait.
-        hosts = beside.map(run, {"hosts"} & set(names))
+    with ThreadPoolExecutor(1) as background:  # The tests on hosts run one at a time, and mostly wait.
+        hosts = background.map(run, {"hosts"} & set(names))
         results = [*[run(name) for name in names if name != "hosts"], *hosts]
     has_passed = all(each for each, _ in results)
     print("", *[summary for _, summary in results], sep="\n")
