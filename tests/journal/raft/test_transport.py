@@ -139,6 +139,7 @@ def test_only_raft_messages_pass() -> None:
     "hello",
     [
         Hello(99, "test", "node-0"),
+        Hello(6, "test", "node-0"),  # its feeds do not use channels
         Hello(PROTOCOL_VERSION, "another", "node-0"),
         Hello(PROTOCOL_VERSION, "test", "node-0", "nonsense"),
         ["no", "hello"],
