@@ -26,7 +26,8 @@ gc.set_threshold(50_000, 20, 50)  # The defaults slow down imports and simulatio
 
 # Disable Hypothesis's time checks, because they depend on the machine's speed.
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("any machine")
+settings.register_profile("fuzz", settings.get_profile("any machine"), derandomize=False)  # It is True if CI is set.
+settings.load_profile("fuzz" if FUZZ else "any machine")
 
 
 LONG_FILES = ("tests/cluster/test_three_regions", "tests/compat/test_sql", "tests/metamorphic/test_histories")
@@ -63,6 +64,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """Make `TEST_SEED` repeat the examples of Hypothesis too."""
     if FUZZ:
         config.option.hypothesis_seed = str(SEED)
+        # Hypothesis also draws the literals of all imported modules, which vary with earlier tests and each commit.
+        pytest.MonkeyPatch().setattr("hypothesis.internal.conjecture.providers.is_local_module_file", lambda _: False)
 
 
 def pytest_collection_finish() -> None:

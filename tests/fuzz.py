@@ -17,6 +17,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
@@ -38,6 +39,8 @@ TURN_SECONDS = 5.0
 TURN_SECONDS_MAX = 30.0
 CLEANUP_SECONDS_MAX = 30.0
 _TAG = "fuzz-report: "
+_interrupted = threading.Event()
+"""Set by Ctrl-C. That also reaches the turns and their nodes, so their exit statuses then mean nothing."""
 
 
 @dataclass
@@ -88,7 +91,7 @@ def _take_turn(generator: Generator, deadline: float, failed_seeds: Path) -> Non
     reports = list(_reports(log.read_text(errors="replace")))
     generator.seconds += time.monotonic() - began
     generator.cases_count += sum(outcome == "passed" for _, outcome in reports)
-    if not status or (reports and status == pytest.ExitCode.INTERRUPTED):
+    if (not status or _interrupted.is_set()) and all(outcome != "failed" for _, outcome in reports):
         log.unlink()
         return
     generator.has_failed = True
@@ -100,7 +103,7 @@ def _take_turn(generator: Generator, deadline: float, failed_seeds: Path) -> Non
 
 
 def main() -> int:
-    """Parse the arguments and run. Return 1 if a case has failed, or if none has finished."""
+    """Parse the arguments and run. Return 1 if a case has failed, if none has finished, or after Ctrl-C."""
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("paths", nargs="*", metavar="PATH", help="only the generators in these folders or files")
     parser.add_argument("--minutes", type=float, default=30)
@@ -111,8 +114,11 @@ def main() -> int:
     generators, deadline = _generators(options.paths), time.monotonic() + options.minutes * 60
     handicaps = {each.name: random.uniform(0, TURN_SECONDS_MAX) for each in generators}  # Short runs differ.
     running: dict[Future[None], Generator] = {}
+    signal.signal(signal.SIGINT, lambda *_: _interrupted.set())
     with ThreadPoolExecutor(options.jobs) as pool:
         while time.monotonic() < deadline and (sound := [each for each in generators if not each.has_failed]):
+            if _interrupted.is_set():
+                break
             idle = [each for each in sound if each not in running.values()]
             if idle and len(running) < options.jobs:
                 chosen = min(idle, key=lambda each: (each.seconds + handicaps[each.name]) / each.weight)
@@ -128,7 +134,7 @@ def main() -> int:
     failed = sum(each.has_failed for each in generators)
     tried = sum(bool(each.cases_count or each.has_failed) for each in generators)
     print(f"fuzz: {tried} of {len(generators)} generators have finished a case, and {failed} have failed")
-    return int(bool(failed) or not tried)
+    return int(bool(failed) or not tried or _interrupted.is_set())
 
 
 # ── the plugin ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -161,7 +167,7 @@ def pytest_runtestloop(session: pytest.Session) -> bool:
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    if report.when == "call":
+    if report.when == "call" or report.failed:
         _report(report.nodeid, report.outcome)
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests import fuzz
 from tests.fuzz import FAILED_SEEDS, PYTEST, ROOT
 
 FAULTY = """
@@ -50,3 +52,44 @@ def test_a_failure_is_printed_and_kept(tmp_path: Path, call: str, teardown: str)
     assert done.returncode == 1
     assert f"TEST_SEED={line.split()[0]} " in done.stdout
     assert _repeat(line, tmp_path) == pytest.ExitCode.TESTS_FAILED
+
+
+@pytest.mark.parametrize(("outcome", "status"), [("failed", 0), ("started", 1), ("started", -signal.SIGINT)])
+def test_an_interrupted_turn_keeps_only_a_reported_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcome: str, status: int
+) -> None:
+    def run(command: list[str], seed: int, log: Path, deadline: float) -> int:
+        log.write_text(f'fuzz-report: ["case", "{outcome}"]\n')
+        return status
+
+    monkeypatch.setattr(fuzz, "_run", run)
+    monkeypatch.setattr(fuzz, "LOGS", tmp_path)
+    monkeypatch.setattr(fuzz._interrupted, "is_set", lambda: bool(status))  # Ctrl-C, or else the deadline
+    fuzz._take_turn(fuzz.Generator("case", 1), 0.0, tmp_path / "kept")
+    assert (tmp_path / "kept").exists() == (outcome == "failed")
+
+
+EXAMPLES = """
+from hypothesis import given, settings, strategies
+
+def examples():
+    found = []
+    given(strategies.text())(lambda text: found.append(text))()
+    return found
+
+def test_imports():
+    before = examples()
+    import words
+    assert examples() == before
+
+def test_ci():
+    assert not settings().derandomize
+"""
+
+
+@pytest.mark.slow
+def test_only_the_seed_decides_the_examples_of_hypothesis(tmp_path: Path) -> None:
+    (tmp_path / "test_examples.py").write_text(EXAMPLES)
+    (tmp_path / "words.py").write_text(f"WORDS = {[f'word{number}' for number in range(500)]}")
+    environment = {**os.environ, "TEST_SEED": "7", "CI": "true", "PYTHONPATH": str(ROOT)}
+    subprocess.run([sys.executable, "-m", "pytest", "-ptests.conftest"], env=environment, cwd=tmp_path, check=True)
