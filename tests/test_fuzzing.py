@@ -74,7 +74,7 @@ from hypothesis import given, settings, strategies
 
 def examples():
     found = []
-    given(strategies.text())(lambda text: found.append(text))()
+    given(strategies.lists(strategies.text(), min_size=10))(lambda texts: found.append(texts))()
     return found
 
 def test_imports():
