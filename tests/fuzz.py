@@ -92,6 +92,8 @@ def _take_turn(generator: Generator, deadline: float, failed_seeds: Path) -> Non
     generator.seconds += time.monotonic() - began
     generator.cases_count += sum(outcome == "passed" for _, outcome in reports)
     if (not status or _interrupted.is_set()) and all(outcome != "failed" for _, outcome in reports):
+        if reports and reports[-1][1] == "started":  # A long turn may mean that the case hangs.
+            print(f"unfinished after {time.monotonic() - began:.0f} s: TEST_SEED={seed} {reports[-1][0]}", flush=True)
         log.unlink()
         return
     generator.has_failed = True

@@ -37,7 +37,7 @@ from tests.tiers import FUZZ, SCALE_OUT
 SECONDS = 20 if FUZZ else 3
 KILLS = 20 if FUZZ else 2
 
-pytestmark = [pytest.mark.xdist_group("consumers"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("consumers"), pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

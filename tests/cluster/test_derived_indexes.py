@@ -22,7 +22,7 @@ from journal.log.event_log import EventLog
 from journal.runtime.host import real_environment
 from tests.server import ScaleOut, Server
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 TABLE = """
 create type mood as enum ('sad', 'fine', 'happy'); create domain code as varchar(9);

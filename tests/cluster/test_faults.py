@@ -41,7 +41,7 @@ ROWS = 2000
 SOCKETS = shutil.ignore_patterns(".s.PGSQL.*")
 """Socket files left by a killed node, which cannot be copied."""
 
-pytestmark = [pytest.mark.xdist_group("faults"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("faults"), pytest.mark.timeout(600)]
 
 
 def payload(number: int) -> str:

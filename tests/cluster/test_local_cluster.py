@@ -27,6 +27,8 @@ from loadtest.target import foreign_environment, free_port
 from tests.deploy.tools.cli.terminal import paste, printed_commands
 from tests.stopwatch import stopwatch
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parent.parent.parent
 WITHIN_SECONDS = 60.0
 

@@ -28,7 +28,7 @@ from tests.region import manager_first, region
 from tests.server import Server
 from tests.tiers import seeds
 
-pytestmark = [pytest.mark.xdist_group("lock_leases"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("lock_leases"), pytest.mark.timeout(300)]
 
 FORKED = f"/* {'x' * TEXT_HERE_MAX} */"
 """A statement with this comment runs in a forked worker."""

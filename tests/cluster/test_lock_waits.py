@@ -33,7 +33,7 @@ from tests.frontend.wire.serving import RawClient, closing_raw, kinds
 
 __all__ = ["cluster"]
 
-pytestmark = [pytest.mark.xdist_group("three_regions"), pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("three_regions"), pytest.mark.timeout(120)]
 
 Connection = psycopg.Connection[tuple[object, ...]]
 

@@ -19,7 +19,7 @@ from tests.cluster.test_waiting_statements import Connection, until, value, wait
 from tests.oracle import Oracle
 from tests.server import ScaleOut
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("pushdown")]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("pushdown")]
 
 ROWS = 20_000
 

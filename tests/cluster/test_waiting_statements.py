@@ -26,7 +26,7 @@ from tests.compat.differential import differences
 from tests.oracle import Oracle
 from tests.server import GROWING_RANGES, ScaleOut
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("waiting statements")]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("waiting statements")]
 
 Connection = psycopg.Connection[Any]
 

@@ -1,8 +1,8 @@
 """Unmodified pgbench: initialization, the three built-in scripts, all protocols, and the TPC-B totals.
 
 Goal: no failures other than exhausted retries, and Σ abalance = Σ tbalance = Σ bbalance = Σ delta after the default
-script. Method: PostgreSQL 16's pgbench with 1 to 64 clients and `--max-tries=20`. `make test` does short runs; `make
-fuzz` uses scale 10.
+script. Method: PostgreSQL 16's pgbench with 1 to 64 clients and `--max-tries=20`. `make test-rest` does short runs;
+`make fuzz` uses scale 10.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from loadtest.compare import TOTALS
 from tests.oracle import client
 from tests.server import Server
 from tests.tiers import FUZZ
+
+pytestmark = pytest.mark.slow
 
 SCALE = 10 if FUZZ else 1
 SECONDS = 5 if FUZZ else 1

@@ -29,6 +29,8 @@ from tests.compat.test_sql import SCRIPTS
 from tests.server import Server
 from tests.tiers import FUZZ
 
+pytestmark = pytest.mark.slow
+
 Connection = psycopg.Connection[Any]
 SLICE = ("stored_forms",)
 _SKIPPED = re.compile(

@@ -30,7 +30,7 @@ SETTINGS = {"fsync": "off", "timezone": "UTC", "lc_messages": "C", "wal_retrieve
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
-pytestmark = pytest.mark.xdist_group("subscription")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("subscription")]
 
 TYPES = {
     "bool": ["true", "false"],
@@ -186,18 +186,17 @@ def test_every_type(pair: Pair) -> None:
 
 def test_column_list_with_part_of_the_key(pair: Pair) -> None:
     """PostgreSQL refuses these writes. Boreal identifies the rows by all published columns."""
-    pair.ours.execute("create table part (a int, b int, v int, primary key (a, b))")
-    pair.ours.execute("create publication part for table part (a, v)")
-    pair.theirs.execute("create table part (a int, v int)")
-    pair.both("create view published as select a, v from part")
-    pair.subscribe("part", "part", "with (copy_data = false)")
-    pair.ours.execute("insert into part values (1, 1, 1), (1, 2, 2), (1, 3, 3)")
-    pair.ours.execute("update part set v = 5 where b = 2")
-    pair.ours.execute("delete from part where b = 3")
-    pair.wait_until_equal("published")
-    pair.theirs.execute("drop subscription part")
-    pair.ours.execute("drop publication part")
-    pair.both("drop table part cascade")
+    with Server() as node, closing(Pair(node, pair.subscriber)) as own:  # The shared node publishes all columns.
+        own.ours.execute("create table part (a int, b int, v int, primary key (a, b))")
+        own.ours.execute("create publication part for table part (a, v)")
+        own.theirs.execute("create table part (a int, v int)")
+        own.both("create view published as select a, v from part")
+        own.subscribe("part", "part", "with (copy_data = false)")
+        own.ours.execute("insert into part values (1, 1, 1), (1, 2, 2), (1, 3, 3)")
+        own.ours.execute("update part set v = 5 where b = 2")
+        own.ours.execute("delete from part where b = 3")
+        own.wait_until_equal("published")
+        own.theirs.execute("drop subscription part")
 
 
 CHANGES = """

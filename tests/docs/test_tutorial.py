@@ -17,6 +17,8 @@ from boreal.testing import Node
 from loadtest.target import foreign_environment
 from tests.docs.transcript import ROOT, Reader, code_blocks
 
+pytestmark = pytest.mark.slow
+
 TUTORIAL = "docs/tutorial"
 
 

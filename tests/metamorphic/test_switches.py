@@ -38,6 +38,8 @@ from tests.deploy.server.node.test_local_gateways import sessions
 from tests.server import Server
 from tests.tiers import needs_full_node
 
+pytestmark = pytest.mark.slow
+
 TABLES = """
 create table t (id int primary key, a int, b int, s text, d date, n numeric, tags int[]);
 insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, array[i] \

@@ -21,7 +21,7 @@ from tests.frontend.offload.test_workers import ENDLESS, metric, wait_until
 from tests.portable import PORTABLE
 from tests.server import Server
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 BOREAL = (sys.executable, "-m", "boreal")
 
 

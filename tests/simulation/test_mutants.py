@@ -12,6 +12,8 @@ import pytest
 
 from tests.simulation.mutants import MUTANTS, seeds_needed
 
+pytestmark = pytest.mark.slow
+
 QUICK_SEEDS_MAX = 40
 SLOW = {
     "acknowledge_before_sync",

@@ -23,6 +23,8 @@ from tests.simulation.scale_out import FEED_COUNTS, LIMITS
 from tests.simulation.scale_out_mutants import SCALE_OUT_MUTANTS
 from tests.tiers import seeds
 
+pytestmark = pytest.mark.slow
+
 SLICE = 50
 
 QUICK_MUTANTS = ("cdc_image_after",)

@@ -16,7 +16,11 @@ from tests.server import Server
 from tests.tiers import needs_full_node
 from tests.vectors.test_searches import Database, Q, metric
 
-pytestmark = [pytest.mark.long, needs_full_node("it reads current metrics and the CPU time of one process")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    needs_full_node("it reads current metrics and the CPU time of one process"),
+]
 
 ENDLESS = r"repeat(note, 9) || '{}' !~ '^((.|[0-9])*)*\1\1!$'"
 

@@ -12,6 +12,8 @@ import pytest
 from tests.cluster.chaos.run import Plan, Result, run
 from tests.tiers import SEED, seeds
 
+pytestmark = pytest.mark.slow
+
 WITHOUT_LEADER_MS_MAX = 5000
 
 

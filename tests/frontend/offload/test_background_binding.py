@@ -15,7 +15,11 @@ import pytest
 from tests.server import Server
 from tests.tiers import needs_full_node
 
-pytestmark = [pytest.mark.long, needs_full_node("it reads current metrics and the CPU time of one process")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    needs_full_node("it reads current metrics and the CPU time of one process"),
+]
 
 SLOW = f"a <> '{{{'1, ' * 400_000}1}}'"
 CASES = {

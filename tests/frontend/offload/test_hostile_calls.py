@@ -19,7 +19,7 @@ import pytest
 from tests.hostile import PLACES, Generator, WatchedNode, rounds, signatures
 from tests.tiers import FUZZ, seeds
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("hostile")]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("hostile")]
 
 MARKS = r"'a' || repeat(U&'\0301\0316', 150000)"
 """A text that takes minutes to normalize."""

@@ -37,7 +37,7 @@ from storage.fork_pin import ForkPin
 from tests.server import Server
 from tests.tiers import FUZZ
 
-pytestmark = pytest.mark.xdist_group("offload")  # The tests share one node.
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("offload")]  # The tests share one node.
 
 HEAVY = r"(repeat('a', {}) || 'b') ~ '^(a|aa)+(x?)\2$'"
 SHORT = HEAVY.format(24)

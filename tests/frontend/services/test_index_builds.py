@@ -27,7 +27,7 @@ ROWS = 6000
 BIG_ROWS = 30_000
 SEED = 20261220
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("index_builds")]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("index_builds")]
 
 Connection = psycopg.Connection[tuple[object, ...]]
 

@@ -27,6 +27,8 @@ from psycopg import errors
 from tests.server import Server
 from tests.tiers import needs_full_node
 
+pytestmark = pytest.mark.slow
+
 Connection = psycopg.Connection[Any]
 
 ROW, ENTRY, MINIMUM = 215, 19, 128

@@ -23,7 +23,7 @@ from tests.frontend.sql.read_shapes import SCHEMA, shapes
 from tests.oracle import Oracle
 from tests.server import Server
 
-pytestmark = pytest.mark.xdist_group("rows_read")  # create the tables only once
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("rows_read")]  # create the tables only once
 
 RATIO_MAX = 10
 ROWS_FLOOR = 100

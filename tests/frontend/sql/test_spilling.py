@@ -29,6 +29,8 @@ from frontend.sql.executor.temporary_files import TemporaryFile, TemporaryFiles
 from storage.catalog.bootstrap import bootstrap_catalog
 from tests.frontend.sql.engine import Engine
 
+pytestmark = pytest.mark.slow
+
 ROWS = 540
 
 TYPES = {  # type name → expression over the integer n; equal values may print differently

@@ -18,7 +18,7 @@ from tests.frontend.http.webhook_receiver import Receiver
 from tests.frontend.stream.test_statement_order import SLOT, Connection, new_database, sent
 from tests.server import Server
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 ROWS = {
     "exponents": "CREATE TABLE t AS SELECT 1 AS id, array_fill(0e-16383, '{50000}') AS v",

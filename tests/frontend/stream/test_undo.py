@@ -23,6 +23,8 @@ from deploy.tools.cli.undo import undo as undo_command
 from tests.server import Server
 from tests.tiers import seeds
 
+pytestmark = pytest.mark.slow
+
 Connection = psycopg.Connection[Any]
 
 

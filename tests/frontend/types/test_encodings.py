@@ -16,6 +16,8 @@ from frontend.types.encodings import ENCODINGS, Encoding, Recoder, decode, encod
 from tests.oracle import Oracle
 from tests.server import Server
 
+pytestmark = pytest.mark.slow
+
 SPOKEN = [encoding for encoding in ENCODINGS if encoding.exact and encoding.codec not in (None, "utf-8")]
 
 

@@ -32,6 +32,8 @@ from tests.deploy.control.service.aws import QUICKLY, Dsql, Service, refused
 from tests.deploy.server.data.test_retention import Written, connect, running
 from tests.frontend.http.webhook_receiver import Receiver
 
+pytestmark = pytest.mark.slow
+
 
 def source(cluster: dict[str, Any], at: datetime) -> dict[str, Any]:
     timespec = {"seconds": int(at.timestamp()), "nanoseconds": at.microsecond * 1000}

@@ -42,7 +42,7 @@ from loadtest.service import ZONE, Service, wait_until
 from loadtest.target import foreign_environment
 from tests.frontend.http.webhook_receiver import Receiver
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 SSL_REQUEST = struct.pack("!II", 8, 80877103)
 GSSENC_REQUEST = struct.pack("!II", 8, 80877104)

@@ -36,6 +36,8 @@ from journal.log.event_segments import RetentionPoint
 from journal.runtime.host import SystemClock
 from storage import maintenance
 
+pytestmark = pytest.mark.slow
+
 ROWS = 40
 
 

@@ -32,7 +32,7 @@ ROOT = Path(__file__).parents[4]
 READY_SECONDS_MAX = 2.0
 IDLE_BYTES_MAX = 150 << 20
 
-pytestmark = pytest.mark.xdist_group("command_line")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("command_line")]
 
 
 def boreal(*arguments: str, environment: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:

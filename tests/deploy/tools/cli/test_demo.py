@@ -17,9 +17,13 @@ import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from deploy.server.data_directory import holder
 from loadtest.target import foreign_environment
 from tests.deploy.tools.cli.terminal import ROOT, paste, printed_commands
+
+pytestmark = pytest.mark.slow
 
 
 @contextlib.contextmanager

@@ -21,7 +21,7 @@ from tests.deploy.tools.importer.harness import CHANGES, READY, SHOP, Move, new_
 from tests.oracle import Oracle, client
 from tests.server import Server
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 SMALL = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 1), (2, 2)"
 

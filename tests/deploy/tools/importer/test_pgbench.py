@@ -20,7 +20,7 @@ from tests.oracle import Oracle, client
 from tests.server import Server
 from tests.tiers import FUZZ
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.timeout(900)]
 
 HISTORY = "SELECT count(*) FROM pgbench_history"
 SLOWDOWN = "\\set done :done + 1\n\\set pause :done * :done / 10\n\\sleep :pause us\n"

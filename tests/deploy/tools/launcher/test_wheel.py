@@ -25,7 +25,7 @@ from loadtest.target import foreign_environment
 
 ROOT = Path(__file__).parents[4]
 
-pytestmark = [pytest.mark.xdist_group("wheel"), pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("wheel"), pytest.mark.timeout(600)]
 
 USER_TESTS = """
 import sys

@@ -37,7 +37,7 @@ from tests.deploy.tools.mcp.tasks import TOOLS, Agent, ToolFailed, run_all
 from tests.oracle import Oracle
 from tests.server import Server
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 TOKEN = "a-token-for-the-tests"
 COMMAND = [sys.executable, "-m", "deploy.cli", "mcp"]
