@@ -52,7 +52,7 @@ pytestmark = [
 ]
 
 MARKUP = "<img src=x onerror=alert(1)>"
-Open = Callable[..., Console]
+Open = Callable[..., "Console"]
 
 
 @pytest.fixture(scope="module")
