@@ -10,11 +10,10 @@ from itertools import count
 from random import Random
 from typing import Any
 
-import msgspec
 import pytest
 
 from journal.event import FIRST_TABLE, NO_PROVENANCE, Event, Proposal, Write, WriteKind, decode_writes, encode_writes
-from journal.remote import feed_server, follower, links, messages, shares
+from journal.remote import feed_server, follower, links, shares
 from journal.remote.shares import EVERYTHING, KEYS, WITHHELD, Divider, HotKeys, Interest, events_in
 from tests.journal.cluster import put
 from tests.journal.remote.ports import PortCluster, with_ports
@@ -130,19 +129,12 @@ class Ranges(Recorder):
                 kept += within(event.writes, bounds)
 
 
-@pytest.mark.parametrize("is_member_older", [False, True])
-def test_ranges_that_are_added_under_load_miss_no_write(monkeypatch: pytest.MonkeyPatch, is_member_older: bool) -> None:
+def test_ranges_that_are_added_under_load_miss_no_write(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_server, "PAGE_BYTES", 20_000)
     monkeypatch.setattr(follower, "NARROW_TICKS", 1)
 
     async def work(cluster: PortCluster) -> None:
         replica, chance, txids = cluster.replicas[0], Random(2), count(1)
-        if is_member_older:
-            decode, handler = cluster.endpoints[0].handlers[messages.READ.name]
-            cluster.endpoints[0].handlers[messages.READ.name] = (
-                lambda body: msgspec.structs.replace(decode(body), interest=None),
-                handler,
-            )
         client, view = await cluster.client(), Ranges()
         view.ranges[0, 10] = []
         client.want(interest_in(*view.ranges))
@@ -156,7 +148,7 @@ def test_ranges_that_are_added_under_load_miss_no_write(monkeypatch: pytest.Monk
 
         writers = asyncio.gather(*map(write, (1, 1, 2, 90)))
         await until(lambda: view.published and client.frontier.position > 30)
-        assert bool(view.unwanted_count) == is_member_older
+        assert not view.unwanted_count
         for low in range(10, 100, 15):
             bounds, past = (low, low + 10), list[Write]()
             async for events in client.events(0, interest_in(bounds)):

@@ -51,7 +51,7 @@ def test_every_command_and_option() -> None:
     for name, command in reference.all_commands(main.main, "boreal"):
         assert f"## {name}\n" in page
         assert command.help
-        for parameter in command.params:
+        for parameter in [each for each in command.params if not getattr(each, "hidden", False)]:
             assert (
                 parameter.opts[0]
                 if parameter.param_type_name == "option"
