@@ -346,6 +346,7 @@ class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     parent: int = 0  # in a partition, OID of the partitioned table's constraint that this one is a copy of
     comment: str | None = None
     is_local: bool = True  # False if an inheritance child has the check only because a parent has it
+    is_detached_copy: bool = False  # True if a former partition got the constraint from its parent
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
@@ -470,6 +471,7 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
         parent: OID of the table that this one is a partition of, or 0. Columns correspond by name.
         inherits, children: OIDs of the inheritance parents in the order of INHERITS, and of the direct children in
             ascending order. Columns and checks correspond by name. Partitioned tables and partitions have neither.
+        inherit_gaps: The values of `inhseqno` that NO INHERIT has left unused before the last parent.
     """
 
     schema: int
@@ -499,6 +501,13 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
     parent: int = 0
     inherits: tuple[int, ...] = ()
     children: tuple[int, ...] = ()
+    inherit_gaps: tuple[int, ...] = ()
+
+    @property
+    def inherit_numbers(self) -> dict[int, int]:
+        """Return the `inhseqno` of each inheritance parent, by OID."""
+        numbers = range(1, len(self.inherits) + len(self.inherit_gaps) + 1)
+        return dict(zip(self.inherits, [each for each in numbers if each not in self.inherit_gaps], strict=False))
 
     @property
     def all_constraints(self) -> list[Constraint]:

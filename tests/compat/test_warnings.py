@@ -117,3 +117,38 @@ def test_an_sql_function_cannot_redirect_its_later_statements(boreal: Server) ->
     assert _notices(boreal, script.format("warned.t")) == []
     with pytest.raises(errors.FeatureNotSupported, match="search_path"):
         _notices(boreal, script.format("t"))
+
+
+def test_a_query_names_an_equality_outside_the_path(boreal: Server) -> None:
+    script = "CREATE SCHEMA hidden; CREATE EXTENSION ltree SCHEMA hidden; SELECT 'a'::hidden.ltree {} 'a'"
+    assert _notices(boreal, script.format("OPERATOR(hidden.=)")) == []
+    assert set(_notices(boreal, script.format("="))) == {
+        'the query uses operator = of extension "ltree", which is not in the search path'
+    }
+
+
+def test_intarray_says_that_null_elements_are_accepted(boreal: Server) -> None:
+    assert "accept NULL elements" in str(_notices(boreal, "CREATE EXTENSION intarray"))
+
+
+@pytest.mark.parametrize("clause", ["ORDER", "GROUP"])
+def test_geometric_fields_in_keys_are_announced(boreal: Server, clause: str) -> None:
+    script = f"SELECT r FROM (SELECT ROW(1, {{}}) r) s {clause} BY r"
+    assert _notices(boreal, script.format("2")) == []
+    assert "by their bytes" in str(_notices(boreal, script.format("point(1, 2)")))
+
+
+@pytest.mark.parametrize("changed", ["\u00ad", "\u1680", "e\u0301"])
+def test_a_long_password_that_needs_saslprep_is_refused(boreal: Server, changed: str) -> None:
+    script = f"CREATE ROLE wordy PASSWORD '{'é' * 1025}{{}}'"
+    assert _notices(boreal, script.format("")) == []
+    with pytest.raises(errors.FeatureNotSupported, match="SASLprep"):
+        _notices(boreal, script.format(changed))
+
+
+def test_bind_checks_the_domain_of_an_unused_parameter(boreal: Server) -> None:
+    with boreal.connect() as connection:
+        connection.execute("CREATE DOMAIN unused AS int CHECK (VALUE > 0); PREPARE p (unused) AS SELECT 1")
+        results = [connection.pgconn.exec_prepared(b"p", [value]) for value in (b"1", b"1", b"1", b"0")]
+        connection.execute("DROP DOMAIN unused")
+    assert [each.error_field(ord("C")) for each in results] == [None, None, None, b"23514"]

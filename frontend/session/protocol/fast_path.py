@@ -150,6 +150,7 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
             prepared.validity != client.context.scope()
             or len(bind.parameters) != count
             or count > PARAMETERS_MAX
+            or planned.bound.unused_domain_parameters
             or not _FORMATS.issuperset(bind.parameter_formats)
             or tail not in messages.USUAL_RESULT_FORMATS
         ):

@@ -25,6 +25,7 @@ from frontend.sql.parser.fingerprint import LIST_ITEMS_MIN, without_comments
 from frontend.sql.parser.parameter_lists import find_lists
 from frontend.types.encodings import binary_recoder, recoder_for
 from frontend.types.registry import binary_decoder, text_decoder
+from frontend.types.user_types import checked_in_domain
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
@@ -318,7 +319,11 @@ class Statements:
     def for_plan(self, statement: PreparedStatement, given: list[Any]) -> list[Any]:
         """Convert the values of a statement's parameters to the form that its plan takes."""
         if statement.values is None:
-            return given if statement.lists is None else statement.lists.gathered(given)
+            values = given if statement.lists is None else statement.lists.gathered(given)
+            if (planned := statement.planned) is not None:
+                for place in planned.bound.unused_domain_parameters:
+                    checked_in_domain(planned.parameters[place], values[place], self._context)
+            return values
         assert statement.planned is not None
         return parameter_rows(self._context, statement.values, statement.planned, given)
 

@@ -47,6 +47,7 @@ from frontend.sql.binder import calls, expressions, json_syntax, predicates, pro
 from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.dml import bind_modification
 from frontend.sql.binder.merge import bind_merge
+from frontend.sql.binder.operations import warn_of_geometric_fields
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.statement import Query, StatementBinding, Variables
 from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression, row_namespace
@@ -147,6 +148,8 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         plan = bind_merge(binding, statement)
     else:
         raise unsupported(type(statement).__name__.upper(), position=statement.position)
+    if binding.has_record_keys:
+        warn_of_geometric_fields(binding, plan)
     return logical.BoundStatement(
         plan=plan,
         columns=tuple([_described(column, binding) for column in columns]),
@@ -158,7 +161,9 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         notices=tuple(binding.notices),
         required_privileges=binding.required_privileges(),
         functions=frozenset(binding.functions),
-        depends_on_bind_time=binding.literal_context.is_time_dependent or bool(binding.unchecked_literals),
+        depends_on_bind_time=binding.literal_context.is_time_dependent
+        or bool(binding.unchecked_literals or binding.warnings),
+        unused_domain_parameters=binding.unused_domain_parameters(plan),
         calls_routines=binding.calls_routines,
     )
 

@@ -15,6 +15,7 @@ from frontend.sql.binder.collations import collated_call, input_collation
 from frontend.sql.binder.resolution import ResolvedOperator, find_operator, resolve_operator
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
+from frontend.sql.plan.walk import walk
 from frontend.types import oids
 from frontend.types.pg_type import UNEQUAL, UNORDERED
 from storage.catalog.type_oids import HSTORE, form_of
@@ -151,6 +152,7 @@ def over_placeholders(
 
 def require_ordering(binding: StatementBinding, oid: int, position: int) -> None:
     """Raise 42883 if the type has no ordering operator."""
+    binding.has_record_keys |= oid in (oids.RECORD, oids.RECORDARRAY)
     has_bad_field = _has_field_in(binding, oid, UNORDERED)
     if not has_bad_field and (oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid)):
         return
@@ -162,6 +164,19 @@ def require_ordering(binding: StatementBinding, oid: int, position: int) -> None
             hint="Use an explicit ordering operator or modify the query.",
             position=position,
         )
+
+
+def warn_of_geometric_fields(binding: StatementBinding, plan: logical.Plan) -> None:
+    """Warn if a statement that sorts or groups by anonymous records builds one with a geometric field.
+
+    It cannot be refused, because PostgreSQL fails only if the earlier fields of two records are equal.
+    """
+    rows = [item for item in walk(plan) if isinstance(item, logical.RowConstructor) and item.type == oids.RECORD]
+    for oid in {field.type for row in rows for field in row.fields}:
+        if {oid, binding.types.element(oid)} & oids.GEOMETRIC_TYPES or _has_field_in(
+            binding, oid, oids.GEOMETRIC_TYPES
+        ):
+            binding.warn("geometric fields of records are sorted and grouped by their bytes")
 
 
 def _has_field_in(binding: StatementBinding, oid: int, wanted: Container[int]) -> bool:
@@ -191,6 +206,7 @@ def has_ordering(binding: StatementBinding, oid: int) -> bool:
 
 def require_equality(binding: StatementBinding, oid: int, position: int) -> None:
     """Raise 42883 if the type has no equality operator."""
+    binding.has_record_keys |= oid in (oids.RECORD, oids.RECORDARRAY)
     has_bad_field = _has_field_in(binding, oid, UNEQUAL)
     if not has_bad_field and (oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid)):
         return

@@ -92,6 +92,9 @@ def resolve_operator(
         # The statements of `boreal import` and sys.undo_sql compare keys under any search path.
         if result is None and (name == "=" or not binding.follows_path):
             result = find_operator(binding, name, left, right, position)
+            if result is not None and binding.follows_path:
+                extension = result.operator.name.partition(".")[0]
+                binding.warn(f'the query uses operator = of extension "{extension}", which is not in the search path')
     elif schema in (None, "pg_catalog") or binding.catalog.extensions:
         result = find_operator(binding, name, left, right, position, schema)
     if result is None:

@@ -219,6 +219,7 @@ class StatementBinding:
         follows_path: The operators of extensions outside the search path are hidden, except in stored text. False for
             text that will be stored, because that does not record the schemas of operators.
         warns_of_path: The text is a new definition, and has had no warning yet that it does not follow the path.
+        has_record_keys: The statement sorts or groups by anonymous records.
         functions: The pg_proc OIDs of all functions that the statement calls.
         constraints: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns, and
             of the constraints that it names in ON CONFLICT. Keys used inside views are excluded.
@@ -237,7 +238,8 @@ class StatementBinding:
     """
 
     expands_views = True
-    follows_path = warns_of_path = False
+    follows_path = warns_of_path = has_record_keys = False
+    warnings: tuple[str, ...] = ()
 
     def __init__(
         self,
@@ -476,6 +478,20 @@ class StatementBinding:
         """
         if self.lifted:
             raise SqlError("42P02", "the meaning of the statement depends on its literals")
+
+    def warn(self, message: str) -> None:
+        """Send a warning once. The plan is then not shared, so that other sessions get the warning too."""
+        if message not in self.warnings:
+            self.warnings += (message,)
+            self.context.notice("01000", message, severity="WARNING")
+
+    def unused_domain_parameters(self, plan: logical.Plan) -> tuple[int, ...]:
+        """Return the places, from 0, of the parameters that have a domain which `plan` does not check."""
+        if self.variables or self.lifted or max(self.parameters, default=0) < oids.FIRST_USER_OID:
+            return ()
+        places = {place for place, oid in enumerate(self.parameters) if self.types.base(oid)[0] != oid}
+        used = {item.number - 1 for item in walk(plan) if isinstance(item, logical.ParameterRef)}
+        return tuple(sorted(places - used))
 
     def parameter(self, node: ast.Parameter) -> logical.ParameterRef:
         """Bind a reference to $n, with its type if that is already known."""

@@ -194,10 +194,26 @@ def _register_datetime_comparison(name: str, compare: Callable[[Any, Any], Any],
     scalar(name)(without_zone)
 
 
+_FLAT = frozenset({int, str, bool, float, Decimal, bytes, type(None)})
+
+
 def refuse_geometric(oid: int) -> None:
     """Raise 42883 if the elements or fields to compare have a geometric type, whose = is no equivalence of values."""
     if oid in oids.GEOMETRIC_TYPES:
         raise SqlError("42883", f"could not identify an equality operator for type {type_by_oid(oid).name}")
+
+
+def _refuse_nested_geometric(left: Any, right: Any) -> None:
+    """Raise 42883 if the comparison of two rows, or arrays of rows, gets to a geometric field at any depth."""
+    if isinstance(left, Record | list) and isinstance(right, Record | list):
+        for place, (one, other) in enumerate(zip(left, right, strict=False)):
+            if isinstance(left, Record):
+                refuse_geometric(element_type(left.types[place]) if isinstance(one, list) else left.types[place])
+            elif not isinstance(one, Record | list | None):
+                return
+            _refuse_nested_geometric(one, other)
+            if one != other:
+                return
 
 
 def _require_alike(left: Record, right: Record, context: Context) -> None:
@@ -226,6 +242,8 @@ def of_records(compare: Callable[[Any, Any], Any], key: Callable[[Any], Any] | N
             and (left.types != right.types or not oids.GEOMETRIC_TYPES.isdisjoint(left.types))
         ):
             _require_alike(left, right, context)
+        if not _FLAT.issuperset(map(type, left)):
+            _refuse_nested_geometric(left, right)
         return compare(key(left), key(right))
 
     return compared
@@ -235,7 +253,9 @@ def _polymorphic(
     compare: Callable[[Any, Any], Any], key_of: Callable[[int], Callable[[Any], Any] | None] = sort_key
 ) -> Callable[..., Any]:
     def compared(left: Any, right: Any, *, argument_types: tuple[int, ...]) -> Any:
-        refuse_geometric(element_type(argument_types[0]))
+        refuse_geometric(element := element_type(argument_types[0]))
+        if element == oids.RECORD or element >= oids.FIRST_USER_OID:
+            _refuse_nested_geometric(left, right)
         left_key, right_key = key_of(argument_types[0]), key_of(argument_types[1])
         return compare(left if left_key is None else left_key(left), right if right_key is None else right_key(right))
 

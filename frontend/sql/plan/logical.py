@@ -1041,10 +1041,12 @@ class BoundStatement:
         functions: pg_proc OIDs of the functions that the statement calls.
         cost: The planner's estimate of the execution time, roughly in microseconds.
         depends_on_bind_time: True if a literal such as 'now' was resolved to the time of binding, or if a literal's
-            domain checks ran, which can change the session. The plan must then not be shared through the plan cache.
+            domain checks ran, which can change the session, or if the binder sent a warning. The plan must then not be
+            shared through the plan cache.
         calls_routines: True if other statements may run inside this one, in functions or triggers.
         hides_rows: True if a policy or a security barrier view applies. The planner sets it, because a physical plan
             does not mark their conditions.
+        unused_domain_parameters: The places in `parameters` of the domains that the plan does not check.
     """
 
     plan: Plan
@@ -1061,3 +1063,4 @@ class BoundStatement:
     depends_on_bind_time: bool = False
     calls_routines: bool = False
     hides_rows: bool = False
+    unused_domain_parameters: tuple[int, ...] = ()

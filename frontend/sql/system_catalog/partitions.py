@@ -33,7 +33,7 @@ def _pg_inherits(context: Context, objects: Objects) -> Iterator[Row]:
         if isinstance(item, Table | Index) and item.parent:
             yield (item.oid, item.parent, 1, False)
         elif isinstance(item, Table):
-            yield from [(item.oid, parent, place, False) for place, parent in enumerate(item.inherits, 1)]
+            yield from [(item.oid, parent, place, False) for parent, place in item.inherit_numbers.items()]
 
 
 @rows_by_object("pg_catalog", "pg_partitioned_table", keys=("partrelid",))

@@ -564,8 +564,11 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         ("f" if constraint.match_full else "s") if is_foreign else " ",
         constraint.is_local and not constraint.parent,
         len(inherited_from(catalog, table, constraint)) if isinstance(table, Table) else 0,
-        constraint.no_inherit
-        or (constraint.kind != "c" and not constraint.parent and not _is_partitioned(table, constraint)),
+        not constraint.is_detached_copy
+        and (
+            constraint.no_inherit
+            or (constraint.kind != "c" and not constraint.parent and not _is_partitioned(table, constraint))
+        ),
         keys or None,
         list(constraint.foreign_columns) if is_foreign else None,
         primary_foreign,

@@ -19,12 +19,14 @@ import hashlib
 import hmac
 import re
 import secrets
+import stringprep
+import unicodedata
 from dataclasses import dataclass
 
 from scramp import ScramException
 from scramp.utils import saslprep
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.wire.codec.messages import protocol_violation
 
 SCRAM = "SCRAM-SHA-256"
@@ -115,6 +117,21 @@ def normalized_password(password: str) -> str:
     except ScramException:
         return password
     return prepared or password
+
+
+def require_normalizable(password: str) -> None:
+    """Raise 0A000 for a password that clients may normalize but `normalized_password` does not."""
+    if (
+        len(password) > _NORMALIZED_LENGTH_MAX
+        and not password.isascii()
+        and (
+            len(password) > PASSWORD_MESSAGE_BYTES_MAX
+            or any(stringprep.in_table_b1(each) or stringprep.in_table_c12(each) for each in set(password))
+            or not unicodedata.is_normalized("NFKC", password)
+        )
+    ):
+        what = f"a password of more than {_NORMALIZED_LENGTH_MAX} characters that needs SASLprep"
+        raise unsupported(what, hint="Specify a shorter password or its SCRAM-SHA-256 verifier.")
 
 
 def _mock_verifier(user: str) -> ScramVerifier:

@@ -70,6 +70,9 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
         database=catalog.database_oid,
     )
     environment.draft.put(extension := _with_all_types(environment, extension))
+    if node.name == "intarray":  # See `QUALIFIED_OPERATORS`.
+        message = "operators @>, <@ and && still accept NULL elements unless they are written with their schema"
+        context.notice("01000", message, severity="WARNING")
     if fact.views:
         relations = yield from _create_views(environment, schema.name, fact.views)
         environment.draft.put(msgspec.structs.replace(extension, relations=relations))

@@ -25,7 +25,14 @@ from frontend.sql.ddl.kinds import ObjectKind, implements
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
 from frontend.types.catalog_timestamps import to_catalog_timestamp
-from frontend.wire.auth.scram import SCRAM, VERIFIER_LENGTH_MAX, make_verifier, parse_verifier, password_matches
+from frontend.wire.auth.scram import (
+    SCRAM,
+    VERIFIER_LENGTH_MAX,
+    make_verifier,
+    parse_verifier,
+    password_matches,
+    require_normalizable,
+)
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, DATABASE_OID, FIRST_USER_OID, Database, Membership, Role
 
 _FLAGS = {
@@ -173,6 +180,7 @@ def _verifier(environment: DdlEnvironment, password: str | list[str] | None) -> 
         return password
     if len(password) == 35 and password.startswith("md5") and set(password[3:]) <= set("0123456789abcdef"):
         raise unsupported("MD5 password", hint="Specify the plaintext password or its SCRAM-SHA-256 verifier.")
+    require_normalizable(password)
     return str(make_verifier(password))
 
 

@@ -319,6 +319,7 @@ def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -
                 comment=None,
                 parent=wanted.parent,
                 no_inherit=False,
+                is_detached_copy=wanted.is_detached_copy,
             )
             if not found.parent and same == wanted:
                 return found

@@ -217,7 +217,9 @@ def _no_inherit(environment: DdlEnvironment, oid: int, action: ast.AlterTableAct
     parent = names.require_relation(environment, action.relation)
     if not isinstance(parent, Table) or parent.oid not in child.inherits:
         raise SqlError("42P01", f'relation "{parent.name}" is not a parent of relation "{child.name}"')
-    child = replace(child, inherits=tuple([each for each in child.inherits if each != parent.oid]))
+    kept = {number: each for each, number in child.inherit_numbers.items() if each != parent.oid}
+    gaps = tuple([number for number in range(1, max(kept, default=0)) if number not in kept])
+    child = replace(child, inherits=tuple(kept.values()), inherit_gaps=gaps)
     draft.put(
         replace(parent, children=tuple([each for each in parent.children if each != oid])),
         with_orphans_local(draft.catalog, child),

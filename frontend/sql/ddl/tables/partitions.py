@@ -212,9 +212,15 @@ def _detach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
     if action.value == "concurrently":
         yield from bound_checks.add_bound_check(environment, child)
         child = draft.catalog.table(child.oid)
+    kept = [
+        replace(each, parent=0, is_detached_copy=True)
+        if each.parent and each.kind != "c" and not each.no_inherit
+        else replace(each, parent=0)
+        for each in child.constraints
+    ]
     draft.put(
         replace(parent, partitions=tuple([each for each in parent.partitions if each.table != child.oid])),
-        replace(child, parent=0, constraints=tuple([replace(each, parent=0) for each in child.constraints])),
+        replace(child, parent=0, constraints=tuple(kept)),
         *[replace(index, parent=0) for index in draft.catalog.indexes_of(child)],
     )
     own = [each for each in child.triggers if not each.parent]

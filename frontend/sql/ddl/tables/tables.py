@@ -347,6 +347,7 @@ def _copy_index(
             index=copied.oid,
             comment=None,
             parent=0,
+            is_detached_copy=False,
         )
         table = constraints.with_constraint(table, constraint)
     if index.primary:
