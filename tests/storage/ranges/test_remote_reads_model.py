@@ -155,11 +155,14 @@ class History:
 
     def _totals(self, snapshot: int) -> None:
         view, storage = self.cluster.view, self.random.choice(STORAGES)
+        is_newest = snapshot == view.snapshot
         count = view.store.count_rows(storage, snapshot)
         if count is not None:
             self.met["counted"] += 1
             assert count == sum(key.startswith(keys.prefix(storage, 0)) for key in seen(self.versions, snapshot))
-        assert view.sizes.row_count(storage).rows == self.cluster.model.sizes.row_count(storage).rows or count is None
+            self.met[f"recounted {storage}"] += is_newest
+        if self.met[f"recounted {storage}"]:  # Until then, the planner's estimate can come from an inexact count.
+            assert view.sizes.row_count(storage).rows == self.cluster.model.sizes.row_count(storage).rows
         assert view.sizes.row_writes(storage) == self.cluster.model.sizes.row_writes(storage)
 
     def _columns(self, snapshot: int) -> None:
@@ -282,6 +285,7 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
             node.catch_up()
         await readers
         assert history.met["counted"]
+        assert any(history.met[f"recounted {storage}"] for storage in STORAGES)
         assert history.met["cached"]
         assert history.met["rejected"]
         assert history.met["merged"]
