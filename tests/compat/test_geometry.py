@@ -140,6 +140,8 @@ def _cube_calls() -> Iterator[Case]:
             texts = [_cube_argument(random, name, dimensions, is_compared=is_compared) for name in types]
             values = zip(("$1", "$2", f"'{texts[-1]}'"), types[: proc.argument_count], strict=False)
             call = f"{proc.source}({', '.join([f'{value}::{name}' for value, name in values])})"
+            if proc.source == "cube_size":
+                call += " + 0"  # The oracle can be PostgreSQL 15, where the size of a cube can be -0.
             yield f"SELECT {call}", texts[0], texts[:2][-1]
     for _ in range(10 * CASES):
         parts = [*random.choice(("1,2", "(1,2)", "(1),(2)", "[(1,2),(3,4)]", "()"))]
