@@ -16,7 +16,7 @@ from typing import Any
 
 from deploy.tools.cli import main
 
-_ROOT = str(Path(main.__file__).resolve().parents[2]) + os.sep
+_ROOT = str(Path(main.__file__).resolve().parents[3]) + os.sep
 _PACKAGES = tuple(_ROOT + package + os.sep for package in ("journal", "storage", "frontend", "deploy"))
 
 _calls: list[tuple[str, str]] = []
