@@ -18,7 +18,7 @@ from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
 NOT_OF_THE_DATABASE = {"acl", "compared_as", "database", "difference", "operator_class", "owner", "role", "roles"}
 """Fields that hold OIDs of roles, built-in objects or databases."""
 NUMBERS = {
-    "condition_columns", "high", "low", "modulus", "numbers", "remainder", "target",
+    "condition_columns", "high", "inherit_gaps", "low", "modulus", "numbers", "remainder", "target",
     "cache", "columns", "first", "foreign_columns", "generation", "include", "increment", "index_id", "maximum",
     "minimum", "next_index_id", "number", "on_delete_columns", "owned_by_column", "row_key", "start",
     "statistics_target", "storage", "typmod", "version",
