@@ -262,8 +262,8 @@ def test_a_routine_that_keeps_growing_is_ended(node: WatchedNode) -> None:
     assert node.run(block, 60_000) == "53200"
 
 
-def test_a_long_password_is_not_normalized(node: WatchedNode) -> None:
-    assert node.run(f"DO $$BEGIN EXECUTE format('ALTER ROLE mal PASSWORD %L', {MARKS}); END$$", 60_000) == ""
+def test_a_long_password_is_refused_without_normalizing_it(node: WatchedNode) -> None:
+    assert node.run(f"DO $$BEGIN EXECUTE format('ALTER ROLE mal PASSWORD %L', {MARKS}); END$$", 60_000) == "0A000"
 
 
 @pytest.mark.release
