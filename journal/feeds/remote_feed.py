@@ -279,9 +279,10 @@ class FeedClient:
         """
         channel, request = await self._endpoint.connect(peer, FEED), FeedRequest(position, parts_known, base)
         replies: deque[asyncio.Future[FeedMessage | None]] = deque()
+        window = 1  # The caller may choose another peer when it has read the header.
         try:
             while True:
-                while len(replies) < WINDOW:
+                while len(replies) < window:
                     replies.append(asyncio.Future())
                     channel.request(_NEXT, request, partial(resolve_future, replies[-1]))
                 async with asyncio.timeout(SILENCE_SECONDS_MAX):
@@ -293,5 +294,6 @@ class FeedClient:
                 yield message
                 if isinstance(message, FeedCut | BaseEnd):
                     return
+                window = WINDOW
         finally:
             channel.close()
