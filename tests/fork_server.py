@@ -27,12 +27,16 @@ from itertools import cycle
 from pathlib import Path
 from typing import IO
 
+from tests.portable import PORTABLE
+
 _MESSAGE_BYTES_MAX = 1 << 17
 _TURNS = cycle(range(2))
 
 
 @cache
-def _fork_server(turn: int, has_sql: bool, mount_namespace: str) -> tuple[socket.socket, subprocess.Popen[bytes]]:
+def _fork_server(
+    turn: int, has_sql: bool, is_portable: bool, mount_namespace: str
+) -> tuple[socket.socket, subprocess.Popen[bytes]]:
     """Start a fork server, which exits when this process does, and return the socket for its requests.
 
     A test that mounts a disk enters a new mount namespace, which the children of an earlier server would not see.
@@ -41,7 +45,8 @@ def _fork_server(turn: int, has_sql: bool, mount_namespace: str) -> tuple[socket
     with theirs:
         command = [sys.executable, "-m", __name__, "deploy.tools.cli.main", "deploy.server.node.server"]
         command += ["deploy.server.node.member_sql", "aiohttp.web"] if has_sql else []
-        return ours, subprocess.Popen(command, stdin=theirs, stdout=subprocess.DEVNULL, cwd=Path(__file__).parents[1])
+        checkout, environment = Path(__file__).parents[1], os.environ | (PORTABLE if is_portable else {})
+        return ours, subprocess.Popen(command, stdin=theirs, stdout=subprocess.DEVNULL, cwd=checkout, env=environment)
 
 
 class ForkedProcess:
@@ -61,7 +66,8 @@ class ForkedProcess:
         has_sql: bool,
         is_piped: bool = True,
     ) -> None:
-        requests, _ = _fork_server(next(_TURNS), has_sql, os.readlink("/proc/thread-self/ns/mnt"))
+        is_portable = PORTABLE.items() <= environment.items()  # This takes effect when Python starts.
+        requests, _ = _fork_server(next(_TURNS), has_sql, is_portable, os.readlink("/proc/thread-self/ns/mnt"))
         self._monitor, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         read, write = os.pipe()
         self.stdout = os.fdopen(read, "rb")

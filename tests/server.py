@@ -140,7 +140,7 @@ class Server(NodeProcess):
         portable = PORTABLE if os.environ.get("PORTABLE") else {}
         environment = {**foreign_environment(), **portable, **variables}
         is_usual = (self.checkout, self.python, self.descriptors_max) == (CHECKOUT, sys.executable, 0)
-        needs_exec = portable or not all(name.startswith("TEST_") for name in self.environment)
+        needs_exec = not all(name.startswith("TEST_") for name in self.environment)
         if self.may_fork and is_usual and not needs_exec:
             has_sql = "frontend" in self.settings.get("roles", "frontend")
             return ForkedProcess(arguments, environment, stderr, has_sql=has_sql)

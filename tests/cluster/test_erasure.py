@@ -275,8 +275,10 @@ def test_kill_at_random_times_under_load() -> None:
             flush(node)
             markers.run(node, DELETIONS)
             erase(node, "--before", "now", "--timeout", 0)
+            writes_max = 100
             while not erase(node, "--timeout", 0)["finished"]:
-                for _ in range(chance.randrange(150)):
+                writes_max += writes_max // 2  # A step starts again after a kill, so it needs one long enough run.
+                for _ in range(chance.randrange(writes_max)):
                     assert _is_writable(node)
                 node.kill()
                 node.start()

@@ -77,7 +77,7 @@ def _mutants(mutants: dict[str, Mutant]) -> int:
     for name, mutant in mutants.items():
         count, what = seeds_needed(mutant)
         missed += not count
-        print(f"{name:28} {count or 'missed':>6}  {what}", flush=True)
+        print(f"{name:28} {count or 'missed':>6} from seed {mutant.first_seed:<4} {what}", flush=True)
     return 1 if missed else 0
 
 

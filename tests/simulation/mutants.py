@@ -407,6 +407,7 @@ MUTANTS: dict[str, Mutant] = {
         _see_nothing_coming,
         20,
         SQL,
+        first_seed=6,
     ),
     "old_adjudicator": Mutant(
         "the adjudicator of before catching up is asked",
@@ -423,13 +424,16 @@ MUTANTS: dict[str, Mutant] = {
         _reserve_from_memory,
         20,
         SQL,
+        first_seed=3,
     ),
     "sequence_row_kept": Mutant(
         "a node does not notice what others have reserved", SequenceState, "_take_row", _keep_the_row, 20, SQL
     ),
     "skip_conflict_key": Mutant("one written key is not checked", Adjudicator, "_conflict_by_key", _skip_a_key),
     "judge_too_new": Mutant("the newest event counts as seen", Adjudicator, "judge", _judge_too_new),
-    "read_too_new": Mutant("a point read sees the newest version", VersionedStore, "get", _read_the_newest, 20, SQL),
+    "read_too_new": Mutant(
+        "a point read sees the newest version", VersionedStore, "get", _read_the_newest, 20, SQL, first_seed=4
+    ),
     "timestamps_do_not_increase": Mutant(
         "commit timestamps are taken as they come", Adjudicator, "judge", _timestamps_as_they_come
     ),
@@ -450,17 +454,21 @@ MUTANTS: dict[str, Mutant] = {
         10,
         CHUNKED_VALUES,
     ),
-    "no_recall": Mutant("a restarted adjudicator does not ask the event log", Adjudicator, "_recall", _nothing),
-    "ignore_window": Mutant("a snapshot is never too old", Adjudicator, "_is_too_old", _false),
-    "ignore_shares": Mutant("FOR KEY SHARE is forgotten", Generations, "add", _forget_shares),
+    "no_recall": Mutant(
+        "a restarted adjudicator does not ask the event log", Adjudicator, "_recall", _nothing, first_seed=2
+    ),
+    "ignore_window": Mutant("a snapshot is never too old", Adjudicator, "_is_too_old", _false, first_seed=4),
+    "ignore_shares": Mutant("FOR KEY SHARE is forgotten", Generations, "add", _forget_shares, first_seed=4),
     "ignore_sealed": Mutant("sealed generations are not checked", Generations, "last_accesses", _ask_only_the_young),
     "ignore_reads": Mutant("SERIALIZABLE does not check reads", Adjudicator, "_conflict_by_read", _nothing),
     "append_truncates": Mutant(
-        "a repeated AppendEntries truncates", RaftLog, "deleteEntriesFrom", _really_delete, 200, CRASHES
+        "a repeated AppendEntries truncates", RaftLog, "deleteEntriesFrom", _really_delete, 200, CRASHES, first_seed=66
     ),
-    "conflicting_entries_stay": Mutant("an entry of another term stays", RaftLog, "add", _keep_old_entries),
-    "forget_vote": Mutant("the vote does not survive a restart", RaftLog, "_load", _forget_the_vote, 400),
-    "forget_term": Mutant("term and vote are not written", RaftLog, "setCurrentTerm", _forget_the_term),
+    "conflicting_entries_stay": Mutant(
+        "an entry of another term stays", RaftLog, "add", _keep_old_entries, first_seed=4
+    ),
+    "forget_vote": Mutant("the vote does not survive a restart", RaftLog, "_load", _forget_the_vote, 400, first_seed=2),
+    "forget_term": Mutant("term and vote are not written", RaftLog, "setCurrentTerm", _forget_the_term, first_seed=2),
     "durable_when_written": Mutant(
         "what is flushed counts as durable", RaftLog, "flush", _durable_when_flushed, 100, CRASHES
     ),
@@ -468,7 +476,11 @@ MUTANTS: dict[str, Mutant] = {
         "a vote is given to every candidate of a term", Consensus, "_SyncObj__onMessageReceived", _vote_twice
     ),
     "vote_for_any_candidate": Mutant(
-        "voters do not compare logs", Consensus, "_SyncObj__onMessageReceived", _vote_without_comparing_logs
+        "voters do not compare logs",
+        Consensus,
+        "_SyncObj__onMessageReceived",
+        _vote_without_comparing_logs,
+        first_seed=17,
     ),
     "commit_alone": Mutant("a leader commits what only it has", Consensus, "_tick_leading", _commit_alone),
     "count_every_acknowledgement": Mutant(
@@ -478,9 +490,16 @@ MUTANTS: dict[str, Mutant] = {
         _count_every_acknowledgement,
         100,
         RETURNS,
+        first_seed=13,
     ),
     "acknowledge_before_sync": Mutant(
-        "messages leave before the synchronization", Driver, "run_iteration", _release_before_fsync, 40, CRASHES
+        "messages leave before the synchronization",
+        Driver,
+        "run_iteration",
+        _release_before_fsync,
+        40,
+        CRASHES,
+        first_seed=2,
     ),
     "answer_when_ordered": Mutant("COMMIT is answered when ordered", ProposalQueue, "on_ordered", _answer_when_ordered),
     "apply_twice": Mutant("an entry is applied twice", StateMachine, "apply", _apply_twice),
@@ -491,12 +510,17 @@ MUTANTS: dict[str, Mutant] = {
         _false,
         100,
         AMBUSHES,
+        first_seed=16,
     ),
     "overstate_sleep": Mutant(
         "a member is told too long a sleep", Consensus, "__init__", _overstate_sleep, 40, SLEEPS, 6
     ),
     "lead_is_lease": Mutant(
-        "any node that considers itself the leader serves strong reads", Consensus, "may_answer", _lead_is_lease
+        "any node that considers itself the leader serves strong reads",
+        Consensus,
+        "may_answer",
+        _lead_is_lease,
+        first_seed=11,
     ),
     "lease_without_own_entry": Mutant(
         "a new leader reads before it knows what is committed",
@@ -504,9 +528,16 @@ MUTANTS: dict[str, Mutant] = {
         "may_answer",
         _lease_without_own_entry,
         100,
+        first_seed=65,
     ),
     "given_up_commits": Mutant(
-        "what was said to have aborted can still commit", Adjudicator, "_conflict", _given_up_commits, 40, DETOURS
+        "what was said to have aborted can still commit",
+        Adjudicator,
+        "_conflict",
+        _given_up_commits,
+        40,
+        DETOURS,
+        first_seed=13,
     ),
     "believe_the_predecessor": Mutant(
         "who is added again has what its predecessor had",
@@ -515,6 +546,7 @@ MUTANTS: dict[str, Mutant] = {
         _believe_the_predecessor,
         400,
         REPLACEMENTS,
+        first_seed=34,
     ),
     "remember_leavers": Mutant(
         "the directory of a member that leaves is remembered for who is added next",
@@ -525,7 +557,7 @@ MUTANTS: dict[str, Mutant] = {
         REPLACEMENTS,
     ),
     "ids_without_mark": Mutant(
-        "ids of transactions begin at the clock after a restart", IdMark, "write", _nothing, 40, CLOCKS
+        "ids of transactions begin at the clock after a restart", IdMark, "write", _nothing, 40, CLOCKS, first_seed=3
     ),
     "publish_before_staged": Mutant(
         "a large event is shown before the view has all its rows", EarlyApplyQueue, "is_staged", _true

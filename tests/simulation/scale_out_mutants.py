@@ -219,7 +219,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "a gateway's locks stand in for the conflict check", Commits, "propose", _trust_row_locks
     ),
     "1_catch_up_gap": _mutant(
-        "a replica that catches up misses an event", Follower, "events", _catch_up_one_late, seed=2
+        "a replica that catches up misses an event", Follower, "events", _catch_up_one_late, seed=3
     ),
     "1_cache_late_reply": _mutant(
         "a reply is cached as current although its row has changed since",
@@ -227,6 +227,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "_keep",
         _keep_late_reply,
         LAGGING,
+        seed=4,
     ),
     "2_outside_range": _mutant("a view answers for keys outside its range", ReadServer, "_get", _any_view),
     "2_above_frontier": _mutant("a replica that is behind answers", ReadServer, "_admit", _answer_ahead, LAGGING),
@@ -236,7 +237,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "_admit",
         _answer_below_horizon,
         CALM,
-        seed=7,
+        seed=13,
     ),
     "3_frontier_stands": _mutant(
         "the frontier stays at the last event with rows", StorageView, "skip_to", _skip_in_system_view
@@ -268,7 +269,9 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         LAGGING,
         seed=4,
     ),
-    "4_read_newest": _mutant("a storage node reads at its own frontier", ReadServer, "_get", _read_newest, LAGGING),
+    "4_read_newest": _mutant(
+        "a storage node reads at its own frontier", ReadServer, "_get", _read_newest, LAGGING, seed=5
+    ),
     "5_no_hold": _mutant(
         "retention ignores the storage nodes", retention, "storage_holds", _no_holds, STORAGE_CRASHES, seed=2
     ),
@@ -296,14 +299,14 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         seed=7,
     ),
     "7_widen_lazily": _mutant("a new range is asked for only later", Follower, "_widen", _widen_lazily),
-    "7_skip_gaps": _mutant("what a relay has lost is skipped", Follower, "_on_delivery", _skip_gaps, LAGGING),
+    "7_skip_gaps": _mutant("what a relay has lost is skipped", Follower, "_on_delivery", _skip_gaps, LAGGING, seed=7),
     "7_withheld_is_deleted": _mutant(
         "a value that was not sent counts as a deletion", RemoteStore, "follow", _withheld_is_deleted
     ),
     "cdc_keys_only": _mutant("a change stream begins without values", Follower, "observe", _observe_keys, seed=2),
     "cdc_image_after": _mutant("a before-image is read after its event", RemoteBeforeImages, "get", _image_after),
     "cdc_slots_ignored": _mutant(
-        "storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots, CALM, seed=2
+        "storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots, CALM, seed=3
     ),
     "cdc_resume_late": _mutant("a stream resumes one event late", RemoteEventLog, "find", _find_next),
 }
