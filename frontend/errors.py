@@ -80,8 +80,9 @@ class SqlError(BorealError):
 class Interrupted(BaseException):
     """Carries an error that only a rollback may catch.
 
-    Either the statement was canceled or timed out while it was preempted, or a routine failed after a write or a call
-    of a definer. It is not an Exception, because the planner, COPY and others treat errors as results.
+    The statement was canceled or timed out while it was preempted, no forked worker was available for it, or a routine
+    failed after a write or a call of a definer. It is not an Exception, because the planner, COPY and others treat
+    errors as results.
     """
 
     def __init__(self, error: SqlError) -> None:

@@ -34,7 +34,7 @@ from operator import attrgetter
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
-from frontend.errors import SqlError
+from frontend.errors import Interrupted, SqlError
 from frontend.evaluation.context import steps_as
 from frontend.offload import ipc
 from frontend.offload.channel import Channel
@@ -176,7 +176,7 @@ class WorkerPool:
 
         Raises:
             Offloaded: In the node, after a successful fork.
-            SqlError: 53000 if there are too many workers.
+            Interrupted: 53000 if there are too many workers. The running code may treat an SqlError as a result.
         """
         if not self.enabled or offloaded_to(sys.exc_info()[1]) is not None:
             return  # The running code is only cleaning up while `Offloaded` propagates.
@@ -194,7 +194,10 @@ class WorkerPool:
             # Serve other sessions during the pause between forks.
             while (seconds := self._next_at - perf_counter()) > 0:
                 session.tasks.preempt(seconds)
-        worker = self.fork(session)
+        try:
+            worker = self.fork(session)
+        except SqlError as error:
+            raise Interrupted(error) from None
         if worker is not None:
             raise worker.offloaded_exception()
 

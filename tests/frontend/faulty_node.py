@@ -64,7 +64,10 @@ def _fail(pid: int, frame: FrameType, place: object) -> None:
     if session is not None and session.context.backend_pid == pid:
         _tried.add(place)
         error = SqlError("57014", str(place))
-        raise Interrupted(error) if session.tasks.is_running_here else error  # Outside a task, a fork can fail.
+        if session.tasks.is_running_here:
+            raise Interrupted(error)
+        with patch.object(type(session.workers), "fork", side_effect=error):  # Outside a task, a fork can fail.
+            session.workers.offload(frame)
 
 
 def _switch(fault: Callable[..., None], session: Any, context: Any, arguments: Any) -> bool:
