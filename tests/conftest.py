@@ -44,17 +44,11 @@ def _start_order(item: pytest.Item) -> tuple[bool, bool, int]:
     return not path.startswith(LONG_FILES), is_short, 0 if is_short else zlib.crc32(path.encode())
 
 
-def _suits_a_gateway(item: pytest.Item) -> bool:
-    """Return False for a test that needs a full node, and for the unit tests of SQL and types, which have no node."""
-    has_node = not item.nodeid.startswith(SHORT_FILES) or hasattr(getattr(item, "module", None), "Server")
-    return has_node and not item.get_closest_marker("needs_full_node")
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Run each file in one worker, where its tests share their nodes. Leave out those for another kind of node."""
     if SCALE_OUT or LOCAL_GATEWAY:
-        items[:] = [item for item in items if _suits_a_gateway(item)]
+        items[:] = [item for item in items if not item.get_closest_marker("needs_full_node")]
     for item in items:
         if is_hypothesis_test(getattr(item, "obj", None)):
             item.add_marker(pytest.mark.fuzz)

@@ -35,22 +35,38 @@ class Part(NamedTuple):
     variable: str = ""
 
 
+ON_EACH_NODE = " ".join(
+    f"tests/compat/test_{name}.py"
+    for name in (
+        "sql",
+        "hermitage",
+        "interleavings",
+        "advisory_locks",
+        "notifications",
+        "drivers",
+        "replication_streams",
+    )
+)
+"""What is repeated on each kind of node. `make fuzz` repeats the other files (`tests.test_kinds_of_node`)."""
+
 PARTS = {
     "hosts": Part("tests/hosts", "release", 0),
-    "scenarios": Part("tests --ignore=tests/hosts --ignore=tests/products", "release"),
     "products": Part("tests/products", "release", 2),
     "ci": Part("tests", "not release"),
-    "gateways": Part("tests/compat tests/metamorphic tests/frontend", "not release", 3, "SCALE_OUT"),
-    "local-gateway": Part("tests/compat", "not release", 3, "LOCAL_GATEWAY"),
-    "portable": Part("tests/compat", "not release", 3, "PORTABLE"),
+    "scenarios": Part("tests --ignore=tests/hosts --ignore=tests/products", "release"),
+    "gateways": Part(f"{ON_EACH_NODE} tests/metamorphic", "not release", 2, "SCALE_OUT"),
+    "local-gateway": Part(ON_EACH_NODE, "not release", 0, "LOCAL_GATEWAY"),
+    "portable": Part(ON_EACH_NODE, "not release", 0, "PORTABLE"),
 }
+FOREGROUND = ("ci", "scenarios")
+"""The other parts run beside these, one after the other, because they would leave the CPUs idle."""
 
 
 def run(name: str) -> tuple[bool, str]:
     """Run a part, and return whether it has passed, and its summary."""
     part, began, report, log = PARTS[name], time.monotonic(), LOGS / f"{name}.xml", LOGS / f"{name}.log"
     command = [sys.executable, "-m", "pytest", *part.arguments.split(), "-m", part.markers, f"-n{part.workers}"]
-    command += ["--instafail", "--timeout=900", "--cpu-times=20", f"--junitxml={report}"]
+    command += ["--instafail", "--timeout=900", "--cpu-times=20", "--durations=20", f"--junitxml={report}"]
     report.unlink(missing_ok=True)
     print(f"{name}: started, see {log}", flush=True)
     with log.open("w") as output:
@@ -75,15 +91,15 @@ def main() -> int:
     """Parse the arguments and run."""
     parser = argparse.ArgumentParser(prog="python -m tests.release_check", description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
-    names = parser.parse_args().parts or list(PARTS)
+    names = list(dict.fromkeys(parser.parse_args().parts or PARTS))
     if unknown := [name for name in names if name not in PARTS]:
         parser.error(f"there is no part {unknown[0]}; choose from {', '.join(PARTS)}")
     commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
     began = time.monotonic()
     LOGS.mkdir(parents=True, exist_ok=True)
-    with ThreadPoolExecutor(1) as background:  # The tests on hosts run one at a time, and mostly wait.
-        hosts = background.map(run, {"hosts"} & set(names))
-        results = [*[run(name) for name in names if name != "hosts"], *hosts]
+    with ThreadPoolExecutor(1) as background:
+        others = background.map(run, [name for name in names if name not in FOREGROUND])
+        results = [*[run(name) for name in names if name in FOREGROUND], *others]
     has_passed = all(each for each, _ in results)
     print("", *[summary for _, summary in results], sep="\n")
     if left_out := [name for name in PARTS if name not in names]:
