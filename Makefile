@@ -45,6 +45,7 @@ lock:
 	$(UV) pip compile -q pyproject.toml --all-extras --group build --universal --python-version $(lastword $(PYTHONS)) \
 		--no-annotate --custom-compile-command 'make lock' $(UPGRADE) -o $(LOCK)
 
+# Settings come from the environment, as in `BOREAL_PG_PORT=5434 make run`.
 run: $(VENV)/.run-ready
 	$(BIN)/boreal start
 
@@ -67,23 +68,25 @@ CHECKED := tests/journal tests/storage tests/frontend/types tests/frontend/sql t
 	tests/compat/test_sql.py tests/compat/test_newer_functions.py
 
 check: $(VENV)/.test-ready
-	$(MAKE) -j2 lint pytest TESTS="-n 2 -m 'not (long or slow or release)' --durations=5 --durations-min=1 $(CHECKED)"
+	$(MAKE) -j2 lint pytest TESTS="-n 2 -m 'not (long or slow or release)' --durations=5 --durations-min=1 \
+		$(or $(TESTS),$(CHECKED))"
 
+# `TESTS=tests/journal` limits this tier, or those before and after it, to that folder.
 # Use four workers on two cores, because tests often wait for a disk, a timer or a node.
 test: $(VENV)/.test-ready
-	$(MAKE) -j2 lint pytest TESTS="-n 4 -m 'not (slow or release)'"
+	$(MAKE) -j2 lint pytest TESTS="-n 4 -m 'not (slow or release)' $(TESTS)"
 
 # CI runs this after `make test`.
 test-rest: $(VENV)/.test-ready
-	$(MAKE) pytest TESTS="-n 4 -m 'slow and not release'"
+	$(MAKE) pytest TESTS="-n 4 -m 'slow and not release' $(TESTS)"
 
 # The first command compiles the modules once. Otherwise every worker would. The second one reports any errors.
 pytest: $(VENV)/.test-ready
 	-$(BIN)/python -m pytest $(TESTS) --collect-only -qq > /dev/null
 	$(BIN)/python -m pytest $(TESTS) --cpu-times=10
 
-# `make release-check PARTS="scenarios products"` runs only those parts of tests/release_check.py.
-release-check: $(VENV)/.release-ready lint
+# `make release-check PARTS="scenarios products"` runs only those parts of tests/release_check.py, without the lint.
+release-check: $(VENV)/.release-ready $(if $(PARTS),,lint)
 	$(BIN)/python -m tests.release_check $(PARTS)
 
 # `make fuzz MINUTES=5 TESTS=tests/simulation` runs only the generators in that folder.

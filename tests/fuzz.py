@@ -60,6 +60,8 @@ def _reports(output: str) -> Iterator[tuple[str, int | str]]:
 
 def _generators(paths: list[str]) -> list[Generator]:
     done = subprocess.run([*PYTEST, "-ptests.fuzz", "--collect-only", "-q", *paths], capture_output=True, text=True)
+    if done.returncode == pytest.ExitCode.NO_TESTS_COLLECTED:
+        raise SystemExit(f"no test in {' '.join(paths)} is marked `fuzz`; name a folder above it")
     if done.returncode:
         raise SystemExit(f"{done.stdout}{done.stderr}cannot list the tests that are marked `fuzz`")
     return [Generator(name, int(weight)) for name, weight in dict(_reports(done.stdout)).items()]
@@ -112,6 +114,8 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=(os.cpu_count() or 1) + 1, help="how many turns run at a time")
     parser.add_argument("--failed-seeds", type=Path, default=FAILED_SEEDS)
     options = parser.parse_args()
+    if not (options.minutes > 0 and options.jobs > 0):
+        parser.error("--minutes and --jobs must be positive")
     LOGS.mkdir(parents=True, exist_ok=True)
     generators, deadline = _generators(options.paths), time.monotonic() + options.minutes * 60
     handicaps = {each.name: random.uniform(0, TURN_SECONDS_MAX) for each in generators}  # Short runs differ.

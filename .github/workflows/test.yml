@@ -79,6 +79,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - run: make pytest TESTS="-m release tests/cluster/test_upgrades.py"
       - run: make fuzz MINUTES=60
       - if: failure()
         uses: actions/upload-artifact@v6

@@ -1,6 +1,6 @@
 """Runs the budgeted workloads on a node in this process, and counts the bytecodes of Boreal's code.
 
-Generated code counts. Libraries do not, because their versions are not fixed, and neither does work inside C functions.
+Generated code counts. Libraries do not, because `make lock` renews them, and neither does work inside C functions.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ member, and then the backup and all nodes are killed. The backup is restored to 
 hosts. In both regions the new cluster must have everything committed up to that time, and it must accept an additional
 member. A member that starts without having been restored is rejected.
 
-In `make release-check`, a further test uses a million rows, a real object store, and clients that write in both regions
+In `make release-check`, a further test uses many rows, a real object store, and clients that write in both regions
 until the end. It compares the restored journal with that of the lost cluster and prints how long the restore took.
 """
 
@@ -32,8 +32,9 @@ from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from loadtest.target import foreign_environment
 from tests.bucket import bucket
+from tests.tiers import FUZZ
 
-ROWS = 1_000_000
+ROWS = 1_000_000 if FUZZ else 100_000
 WRITE_SECONDS = 20.0
 SECONDS_MAX = 240.0
 
@@ -137,7 +138,8 @@ def test_member_that_was_not_restored_is_rejected(backup: tuple[Path, str], tmp_
 
 
 @pytest.mark.release
-def test_a_million_rows_under_load(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.fuzz
+def test_many_rows_under_load(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with bucket() as variables, ExitStack() as cleanup:
         os.environ.update(variables)
         try:

@@ -1,7 +1,7 @@
 """Goal: the noisy-neighbor benchmark measures what it claims, and its expected results match PostgreSQL's.
 
-Method: test its components separately against a real node. In `make release-check`, also check all expected results
-against PostgreSQL and do a short run.
+Method: test its components separately against a real node. In `make release-check`, also do a short run and check
+some expected results against PostgreSQL. `make fuzz` checks all of them.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from loadtest.noisy_neighbor.statements import ALL
 from loadtest.target import Target
 from tests.loadtest.test_side_by_side import run
 from tests.server import Server
+from tests.tiers import share
 
 pytestmark = pytest.mark.xdist_group("side_by_side")
 
@@ -62,10 +63,11 @@ def test_probes_detect_a_stall_and_a_statement_can_be_canceled() -> None:
 
 
 @pytest.mark.release
+@pytest.mark.fuzz
 def test_expected_results_match_postgresql() -> None:
-    output = run(
-        "loadtest.noisy_neighbor", "--nodes", "postgresql", "--quick", "--wait-ms", "100000", "--end-seconds", "100"
-    )
+    options = ["--quick", "--wait-ms", "100000", "--end-seconds", "100"]
+    options += [f"--only={each.name}" for each in share(ALL, 5)]
+    output = run("loadtest.noisy_neighbor", "--nodes", "postgresql", *options)
     assert "answered" not in output
 
 

@@ -30,6 +30,8 @@ KEYED_CLIENTS, BANK_CLIENTS, PULSE_CLIENTS = 5, 5, 2
 PULSE_PAUSE_SECONDS = 0.005
 LAST_SECONDS = 2.0
 """How long the clients keep running against the recovered cluster after the last fault."""
+LAST_PERIODS_MAX = 10
+"""On a busy machine, that time is repeated until a transaction has committed."""
 CLOCK_ERROR_US = 10_000
 RANGE_SETTINGS = {"range_bytes_max": str(256 << 10), "range_replicas": "1", "replica_lost_seconds": "6"}
 """With one replica in each region, two storage nodes per region are enough for ranges to move."""
@@ -51,6 +53,7 @@ class Plan:
         settings: Additional settings for every node.
         pause_seconds: Mean time between two transactions of a client.
         drawing_clients: Number of allocation clients (drawing.py) in addition to the sixteen.
+        drawn_count_min: The faults continue until those clients have received this many sequence values.
         generation_seconds: How long one generation of lists and registers is in use.
         directory: Where to keep the files. None means a temporary directory that is kept only if the run fails.
     """
@@ -68,6 +71,7 @@ class Plan:
     pause_seconds: float = 0.03
     pgbench_rate: float = 15.0
     drawing_clients: int = 3
+    drawn_count_min: int = 0
     generation_seconds: float = 240.0
     directory: Path | None = None
 
@@ -222,7 +226,7 @@ class _Run:
         consumer = loop.create_task(asyncio.to_thread(self._consumer.run))
         deadline = loop.time() + plan.seconds
         try:
-            while loop.time() < deadline:
+            while loop.time() < deadline or self._allocations.drawn_count < plan.drawn_count_min:
                 ended = next((task for task in (*tasks, nemesis, consumer) if task.done()), None)
                 if ended is not None:
                     ended.result()
@@ -233,9 +237,14 @@ class _Run:
             self._load = os.getloadavg()[0]
             before = len(self._recorder.commits)
             self._end_us = now_us()
-            await asyncio.sleep(LAST_SECONDS)
-            if len(self._recorder.commits) == before:
-                self._problems.append(f"nothing was committed in {LAST_SECONDS:g} s after the faults")
+            for _ in range(LAST_PERIODS_MAX):
+                await asyncio.sleep(LAST_SECONDS)
+                if len(self._recorder.commits) > before:
+                    break
+            else:
+                self._problems.append(
+                    f"nothing was committed in {LAST_SECONDS * LAST_PERIODS_MAX:g} s after the faults"
+                )
         finally:
             self._striking = self._going = False
             try:

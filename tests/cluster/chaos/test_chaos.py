@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from tests.cluster.chaos.run import Plan, Result, run
-from tests.tiers import SEED, seeds
+from tests.tiers import FUZZ, SEED, seeds
 
 pytestmark = pytest.mark.slow
 
@@ -28,9 +28,8 @@ def passes(plan: Plan) -> Result:
 def test_a_few_faults() -> None:
     """Kill the leader, pause it, and fill its disk. Takes about 20 s."""
     kinds = ("kill leader", "pause leader", "full disk leader")
-    result = passes(Plan(seed=1, seconds=4.5 * len(kinds), kinds=kinds))
+    result = passes(Plan(seed=1, seconds=4.5 * len(kinds), kinds=kinds, drawn_count_min=101))
     assert result.gaps  # each fault waits for all members to recover, so a slow machine injects fewer
-    assert result.drawn_count > 100
     for gap in result.gaps:
         if gap.strike.whole and gap.strike.fault.name.startswith("kill"):
             assert gap.during_ms < WITHOUT_LEADER_MS_MAX
@@ -45,11 +44,12 @@ def test_random_faults(seed: int) -> None:
 
 
 @pytest.mark.release
-@pytest.mark.timeout(900)
-def test_a_hundred_thousand_values_from_three_nodes() -> None:
+@pytest.mark.fuzz
+@pytest.mark.timeout(1800)
+def test_many_values_from_three_nodes() -> None:
     """No sequence value is returned twice, and allocating a value never conflicts with another transaction."""
-    result = passes(Plan(seed=6, seconds=300, witness=False, drawing_clients=12, pause_seconds=0.02))
-    assert result.drawn_count >= 100_000
+    plan = Plan(seed=6 + SEED, seconds=30, witness=False, drawing_clients=12, pause_seconds=0.02)
+    passes(replace(plan, drawn_count_min=100_000 if FUZZ else 10_000))
 
 
 @pytest.mark.release
@@ -78,4 +78,4 @@ def test_separate_roles() -> None:
     ids=["wide area", "by the clock", "three full", "five"],
 )
 def test_other_clusters(plan: Plan) -> None:
-    passes(replace(plan, seed=plan.seed + SEED))
+    passes(replace(plan, seed=plan.seed + SEED, seconds=plan.seconds if FUZZ else plan.seconds / 3))

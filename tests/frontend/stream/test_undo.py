@@ -21,7 +21,7 @@ from psycopg import errors
 
 from deploy.tools.cli.undo import undo as undo_command
 from tests.server import Server
-from tests.tiers import seeds
+from tests.tiers import FUZZ, seeds
 
 pytestmark = pytest.mark.slow
 
@@ -343,7 +343,8 @@ def test_what_cannot_be_undone_is_refused(node: Server, db: Connection) -> None:
         undo_sql(other, txid)
 
 
-@pytest.mark.parametrize("rows", [300, pytest.param(12_000, marks=pytest.mark.release)])
+@pytest.mark.fuzz
+@pytest.mark.parametrize("rows", [300, pytest.param(12_000 if FUZZ else 1500, marks=pytest.mark.release)])
 def test_a_transaction_of_several_parts(db: Connection, rows: int) -> None:
     commit(db, "create table t (id int primary key, v text); create table bag (a int)")
     commit(db, f"insert into t select g, repeat(md5(g::text), 60) from generate_series(1, {rows}) g")
