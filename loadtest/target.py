@@ -52,6 +52,11 @@ def free_port() -> int:
             return port
 
 
+def free_ports(count: int) -> list[int]:
+    """Reserve and return that many ports with `free_port`."""
+    return [free_port() for _ in range(count)]
+
+
 @cache
 def _port_lock_file() -> BinaryIO:
     """Return the shared lock file. A process reserves a port by locking the byte at that offset."""

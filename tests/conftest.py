@@ -15,6 +15,7 @@ from functools import partial
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
+from loadtest.target import free_ports
 from storage import optimizations
 from tests.fork_server import ForkedProcess
 from tests.oracle import Oracle
@@ -90,8 +91,12 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 @pytest.fixture(scope="session", autouse=True)
 def _fork_cluster_nodes() -> Iterator[None]:
-    """Fork the nodes of a `LocalCluster` like those of a `Server`. `make fuzz` starts them normally."""
+    """Fork the nodes of a `LocalCluster` like those of a `Server`. `make fuzz` starts them normally.
+
+    Their ports are reserved, because a cluster of another test could take one while its node is not running.
+    """
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("deploy.server.sandbox.local_cluster._free_ports", free_ports)
         if not FUZZ:
             patch.setattr(
                 "deploy.server.sandbox.local_cluster._spawn", partial(ForkedProcess, has_sql=True, is_piped=False)

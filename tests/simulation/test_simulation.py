@@ -23,6 +23,8 @@ from tests.tiers import FUZZ, SEED, seeds
 
 SLICE = 4
 COVERING_SEEDS_MAX = 500
+RARE_SEEDS = (153,)
+"""These are tried first, because they had a rare consequence when they were chosen."""
 
 CONSEQUENCES = (
     "one-way partition",
@@ -63,7 +65,7 @@ def test_seeds(first: int) -> None:
 @pytest.mark.timeout(3600)
 def test_the_seeds_cover_every_fault() -> None:
     missing = {*FAULTS, *CONSEQUENCES}
-    for seed in range(1, COVERING_SEEDS_MAX + 1):
+    for seed in (*RARE_SEEDS, *range(1, COVERING_SEEDS_MAX + 1)):
         result = run_seed(seed)
         assert not result.problems, f"seed {seed}: {result.problems[0]}"
         missing -= {what for what, count in result.counts.items() if count}

@@ -31,7 +31,7 @@ from journal.errors import BorealError
 from journal.system.linux import exit_with_parent
 
 ADDRESS = "127.0.0.1"
-_PORTS = range(20_000, 32_000)
+_PORTS = range(27_000, 32_000)
 """A host keeps its fleet port, so that must lie below those that the kernel gives to outgoing connections."""
 
 
@@ -78,10 +78,10 @@ def run_local_fleet(
             child.join()
 
 
-def free_ports(count: int) -> list[int]:
+def _free_ports(count: int) -> list[int]:
     """Return different ports that are free now, and that a restarted host is likely to find free."""
     found: list[int] = []
-    for port in random.SystemRandom().sample(_PORTS, 100 * count):
+    for port in random.SystemRandom().sample(_PORTS, len(_PORTS)):
         with contextlib.suppress(OSError), socket.create_server((ADDRESS, port)):
             found.append(port)
         if len(found) == count:
@@ -92,7 +92,7 @@ def free_ports(count: int) -> list[int]:
 def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) -> list[ServiceSettings]:
     hosts: list[ServiceSettings] = []
     zones = [(region, region + letter) for region in regions for letter in "abcdef"[:zone_count]]
-    for (region, zone), port in zip(zones, free_ports(len(zones)), strict=True):
+    for (region, zone), port in zip(zones, _free_ports(len(zones)), strict=True):
         host = replace(settings, region=region, availability_zone=zone, fleet_host=ADDRESS, fleet_port=port)
         if hosts:
             seed, directory = f"{ADDRESS}:{hosts[0].fleet_port}", str(settings.directory / "hosts" / zone)

@@ -686,13 +686,18 @@ FREE_PORTS = (27_000, 32_000)
 def _ports(count: int, base_port: int) -> list[tuple[int, int, int]]:
     if base_port:
         return [(base_port + i, base_port + 100 + i, base_port + 200 + i) for i in range(1, count + 1)]
+    free = _free_ports(3 * count)
+    return [(free[3 * i], free[3 * i + 1], free[3 * i + 2]) for i in range(count)]
+
+
+def _free_ports(count: int) -> list[int]:
     free: list[int] = []
-    while len(free) < 3 * count:
+    while len(free) < count:
         port = random.randrange(*FREE_PORTS)
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind((HOST, port))
             free += [port] if port not in free else []
-    return [(free[3 * i], free[3 * i + 1], free[3 * i + 2]) for i in range(count)]
+    return free
 
 
 def _quoted(value: object) -> str:

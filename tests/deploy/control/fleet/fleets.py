@@ -21,8 +21,7 @@ import psycopg
 from deploy.control.fleet.commands import STATUS, FleetStatus, ask
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Unavailable
-from deploy.control.fleet.local import free_ports
-from loadtest.target import foreign_environment
+from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.service.aws import Dsql, Service
 
 EAST, OHIO, WEST = "us-east-1", "us-east-2", "us-west-2"

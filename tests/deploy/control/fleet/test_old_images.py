@@ -14,9 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from deploy.control.fleet.local import free_ports
 from frontend.wire.auth.access_keys import AccessKeys
-from loadtest.target import foreign_environment
+from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.fleet.fleets import EAST, Described, Fleet, boreal, until
 from tests.server import CHECKOUT
 
