@@ -59,7 +59,7 @@ PARTS = {
     "portable": Part(ON_EACH_NODE, "not release", 0, "PORTABLE"),
 }
 FOREGROUND = ("ci", "scenarios")
-"""The other parts run beside these, one after the other, because they would leave the CPUs idle."""
+"""The other parts run concurrently with these, one after the other, because they would leave the CPUs idle."""
 
 
 def run(name: str) -> tuple[bool, str]:
