@@ -40,6 +40,10 @@ class FsyncLatencies:
         self.own_is_idle = own_is_idle
         self._reports: dict[str, tuple[float, float]] = {}
 
+    def report_us(self) -> int:
+        """Return the latency to report, or -1 if it is high but stale: an idle member would count as slow forever."""
+        return -1 if self.own_is_idle() and self.is_slow(self._own) else int(self._own_seconds() * 1e6)
+
     def record(self, name: str, disk_us: int) -> None:
         """Record the fsync latency that a member reported. A negative value means that it reported none."""
         if disk_us >= 0:

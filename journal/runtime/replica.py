@@ -539,7 +539,7 @@ class Replica:
         elif isinstance(message, Closed):
             self.consensus.closed_by(name, message.term, message.index, message.closed_us)
         elif isinstance(message, ClockQuestion):
-            self.reads.clock_watch.on_probe(name, message, int(self.driver.disk_seconds * 1e6), self.space.measure())
+            self.reads.clock_watch.on_probe(name, message, self.disks.report_us(), self.space.measure())
         elif isinstance(message, ClockAnswer):
             self.reads.clock_watch.on_reply(name, message)
             self.disks.record(name, message.disk_us)

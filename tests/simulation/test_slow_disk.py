@@ -150,3 +150,17 @@ def test_preferred_member_leads_again_after_its_disk_recovers() -> None:
         assert await stage.leader() is preferred
 
     play(story, 1, "n1")
+
+
+def test_preferred_member_leads_again_if_nothing_is_written_after_its_disk_was_slow() -> None:
+    async def story(stage: Stage) -> None:
+        await stage.started()
+        preferred, client = stage.cluster.nodes[:2]
+        preferred.pace.seconds = SLOW_SECONDS
+        await commits(stage, client, 25, pause=1)
+        assert await stage.leader() is not preferred
+        preferred.pace.seconds = GOOD_SECONDS
+        await asyncio.sleep(45)
+        assert await stage.leader() is preferred
+
+    play(story, 1, "n1")
