@@ -310,7 +310,7 @@ class Session(Client):
             self.block.statement.begin()  # An inline read has set no mark, so a retry would undo the statement before.
         if not has_waited:
             self.limits.begin_statement()
-        if type(end) is LockConflict and worker is None and self._may_retry_inline():
+        if type(end) is LockConflict and type(end.key) is bytes and worker is None and self._may_retry_inline():
             self.block.statement.undo()
             waiting = self._run_after_wait(statement, end, commits)
             self.tasks.start_waiting(waiting, partial(self._retry_inline, statement, commits))

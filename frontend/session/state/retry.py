@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.state.table_locks import has_missed_lock_holder
+from frontend.transaction.lock_modes import ROW_EXCLUSIVE
 from frontend.transaction.lock_requests import (
     blocking_lock_for,
     check_relied_on,
@@ -62,7 +63,7 @@ def is_region_conflict(block: TransactionBlock, error: BaseException) -> bool:
 class StatementRetry:
     """Prepares the next attempt of one session's statements."""
 
-    __slots__ = ("_block", "_connection", "_lock_wait", "_locks", "_tasks", "_waited_for")
+    __slots__ = ("_block", "_connection", "_granted_relation", "_lock_wait", "_locks", "_tasks", "_waited_for")
 
     def __init__(
         self, locks: LockTable, lock_wait: LockWait, block: TransactionBlock, tasks: TaskRunner, connection: Connection
@@ -73,6 +74,7 @@ class StatementRetry:
         self._tasks = tasks
         self._connection = connection
         self._waited_for: list[LockKey] = []  # locks that the current statement has waited for
+        self._granted_relation = 0  # The OID for which it has waited as a writer just before this attempt, or 0.
 
     def wait_if_blocked(self, error: BaseException, lock_count: int) -> Generator[Signal, None, bool]:
         """Undo an attempt that ended with `error` and wait until it can be retried. Return False if `error` is final.
@@ -80,8 +82,11 @@ class StatementRetry:
         A unique or foreign key violation is not final while another transaction is changing the row concerned.
 
         Args:
-            lock_count: The number of locks that the transaction is known to have held before the attempt.
+            lock_count: The number of locks that the transaction is known to have held before the attempt. 0 for the
+                first attempt.
         """
+        if not lock_count:
+            self._granted_relation = 0
         conflict = error if isinstance(error, LockConflict) else None
         transaction = self._block.transaction
         if isinstance(error, SqlError):
@@ -143,8 +148,10 @@ class StatementRetry:
             if not self._has_conflict(transaction, row_locks) or perf_counter() > deadline:
                 return False
         except LockConflict as conflict:
+            self._granted_relation = 0
             yield from self._undo_and_wait(conflict)
             return True
+        self._granted_relation = 0
         yield TICK
         block.statement.undo()
         block.advance_snapshot()
@@ -193,6 +200,12 @@ class StatementRetry:
         if isinstance(conflict, WritesTooMuch):
             transaction.stays_in_node = True
         elif not isinstance(conflict, MustRetry):
+            relation = conflict.key if isinstance(conflict.key, int) and conflict.strength == ROW_EXCLUSIVE else 0
+            granted = self._granted_relation
+            if relation and transaction.locked_keys[-1:] == [granted] and transaction.locked_keys.count(granted) == 1:
+                # As in `Transaction.depend`: the DDL that blocks this relation may need the previous one too.
+                transaction.release_locks(len(transaction.locked_keys) - 1)
+            self._granted_relation = relation
             yield from self._acquire(conflict, transaction)
         block.advance_snapshot()
         block.statement.begin()

@@ -156,8 +156,10 @@ class Runner:
         lock_count = 0
         try:
             worker = None if after is None else offloaded_to(after)
-            if after is not None and worker is None and not (yield from retry.wait_if_blocked(after, 0)):
-                raise after
+            if after is not None and worker is None:
+                if not (yield from retry.wait_if_blocked(after, 0)):
+                    raise after
+                lock_count = len(block.current().locked_keys)
             while True:
                 counted = meter.read, meter.written
                 work, worker = self._start(attempt, where) if worker is None else worker.follow(), None

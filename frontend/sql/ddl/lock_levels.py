@@ -30,7 +30,7 @@ from frontend.transaction.lock_modes import (
 from frontend.transaction.locks import LockConflict, MustRetry
 from storage.catalog.objects import CatalogObject, Index, Table, View
 from storage.catalog.objects import Sequence as SequenceRecord
-from storage.catalog.partitions import subtree, with_descendants
+from storage.catalog.partitions import ancestors, subtree, with_descendants
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -179,6 +179,8 @@ def _reached(catalog: Catalog, statement: ast.Statement, relation: Table | View)
                 return with_descendants(catalog, relation)
             case ast.CreateIndex(only=False) | ast.Reindex():
                 return subtree(catalog, relation)
+            case ast.Drop(kind="table"):  # Writers lock a partitioned table before its partitions too.
+                return [*ancestors(catalog, relation)[:1], relation]
     return [relation]
 
 

@@ -8,6 +8,7 @@ REPEATABLE READ stands in for another region where that makes no difference. Wai
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from itertools import product
@@ -371,3 +372,41 @@ def test_an_old_snapshot_reads_the_current_position_of_an_altered_sequence(sessi
     reader.execute(f"{RR}; SELECT nextval('s')")
     changer.execute("ALTER SEQUENCE s RESTART 100; SELECT nextval('s')")
     assert reader.execute("SELECT last_value, pg_sequence_last_value('s') FROM s").fetchall() == [(100, 100)]
+
+
+def _await_lock(observer: Connection, name: str, statement: Future[Any]) -> None:
+    query = "SELECT 1 FROM pg_locks WHERE NOT granted AND relation = %s::regclass"
+    while not observer.execute(query, [name]).fetchall():
+        assert not wait([statement], 0.01).done, statement.exception()
+
+
+def test_dropping_a_partition_locks_its_parent_first(boreal: Server, oracle: Oracle) -> None:
+    for dsn in oracle.dsn, boreal.dsn:
+        with ThreadPoolExecutor() as pool, _connect(dsn) as (writer, dropper):
+            writer.execute("BEGIN; LOCK ONLY whole IN ROW EXCLUSIVE MODE")
+            dropped = pool.submit(dropper.execute, "SET lock_timeout = '2min'; DROP TABLE part")
+            _await_lock(writer, "whole", dropped)
+            writer.execute("INSERT INTO whole VALUES (1); COMMIT")
+            dropped.result()
+
+
+@pytest.mark.parametrize("write", ["UPDATE live.t SET a = 2 WHERE id = 1", "UPDATE live.t SET a = 2"])
+@pytest.mark.parametrize("before", ["", "BEGIN", "BEGIN; INSERT INTO live.loose VALUES (1)"])
+def test_a_writer_that_waits_twice_does_not_deadlock_with_ddl(
+    boreal: Server, sessions: Sessions, before: str, write: str
+) -> None:
+    """PostgreSQL would not have locked the referenced table yet. pg-boss does this when it deletes a queue."""
+    first, second = sessions
+    with ThreadPoolExecutor() as pool, boreal.connect(options="-c lock_timeout=2min") as writer:
+        for statement in write, write, "UPDATE live.t SET a = 1", before:  # A cached plan runs inline.
+            writer.execute(statement)
+        first.execute("BEGIN; LOCK p")
+        written = pool.submit(writer.execute, write)
+        _await_lock(first, "p", written)
+        second.execute("BEGIN; LOCK t")
+        first.execute("COMMIT")
+        _await_lock(first, "t", written)
+        second.execute("LOCK p; COMMIT")
+        assert written.result().rowcount == 1
+        held = "SELECT count(*) FROM pg_locks WHERE relation = ANY ('{p,t,loose}'::regclass[])"
+        assert first.execute(held).fetchall() == [(2 * bool(before) + ("loose" in before),)]
