@@ -91,6 +91,8 @@ the rows, and the prepared statement, if any.
 Repeat = Callable[[], Generator[Signal, None, bytes]]
 """A function that runs a statement and returns its complete reply."""
 
+_WAITS = LockConflict, MustWait, WouldBlock
+
 
 class Session(Client):
     """A SQL session, which handles the PostgreSQL protocol messages of one authenticated connection.
@@ -302,15 +304,15 @@ class Session(Client):
         self.meter.stop()
         if (worker := offloaded_to(end)) is not None:
             self.state_changed_us = postgres_now()
-        elif not (isinstance(end, (LockConflict, MustWait, WouldBlock)) or self._may_be_outdated(end)):
+        elif not (isinstance(end, _WAITS) or self._may_be_outdated(end)):
             raise end
         elif isinstance(end, WouldBlock) and statement[0].has_side_effects:
             self.block.statement.undo()
-        if self.block.transaction is not None and not statement[0].has_side_effects:
+        if not statement[0].has_side_effects and self.block.transaction is not None:
             self.block.statement.begin()  # An inline read has set no mark, so a retry would undo the statement before.
         if not has_waited:
             self.limits.begin_statement()
-        if type(end) is LockConflict and type(end.key) is bytes and worker is None and self._may_retry_inline():
+        if type(end) is LockConflict and end.key.__class__ is bytes and worker is None and self._may_retry_inline():
             self.block.statement.undo()
             waiting = self._run_after_wait(statement, end, commits)
             self.tasks.start_waiting(waiting, partial(self._retry_inline, statement, commits))
