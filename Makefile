@@ -71,7 +71,7 @@ check: $(VENV)/.test-ready
 	$(MAKE) -j2 lint pytest TESTS="-n 2 -m 'not (long or slow or release)' --durations=5 --durations-min=1 \
 		$(or $(TESTS),$(CHECKED))"
 
-# `TESTS=tests/journal` limits this tier, or those before and after it, to that folder.
+# `TESTS=tests/journal` limits `make check`, `make test` or `make test-rest` to that folder.
 # Use four workers on two cores, because tests often wait for a disk, a timer or a node.
 test: $(VENV)/.test-ready
 	$(MAKE) -j2 lint pytest TESTS="-n 4 -m 'not (slow or release)' $(TESTS)"

@@ -59,7 +59,7 @@ PARTS = {
     "portable": Part(ON_EACH_NODE, "not release", 0, "PORTABLE"),
 }
 FOREGROUND = ("ci", "scenarios")
-"""The other parts run concurrently with these, one after the other, because they would leave the CPUs idle."""
+"""These parts keep the CPUs busy. The others often wait, so they run in the background, one at a time."""
 
 
 def run(name: str) -> tuple[bool, str]:

@@ -37,6 +37,6 @@ def _cases() -> list[tuple[str, str]]:
 def test_file(variable: str, path: str) -> None:
     environment = os.environ | {variable: "1", "TEST_SEED": ""}
     status = subprocess.run([sys.executable, "-m", "pytest", path], env=environment, cwd=CHECKOUT).returncode
-    if FUZZ and status == pytest.ExitCode.NO_TESTS_COLLECTED:
-        pytest.skip("all its tests need a full node, or are marked `release`")
+    if FUZZ and status == pytest.ExitCode.NO_TESTS_COLLECTED:  # All are marked `needs_full_node` or `release`.
+        pytest.skip(f"{path} has no test that runs with {variable}=1")
     assert status == 0

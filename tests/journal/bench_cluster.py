@@ -21,8 +21,8 @@ from journal.configuration import Peer
 from journal.event import Outcome, Verdict
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings
+from loadtest.target import free_ports
 from tests.journal.bench_commit import proposal_of
-from tests.journal.cluster import free_ports
 
 SECONDS = 2.0
 

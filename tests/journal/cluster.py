@@ -16,7 +16,7 @@ from journal.errors import BorealError
 from journal.event import Event, Outcome, Proposal, Verdict
 from journal.runtime.host import SystemClock, SystemNetwork
 from journal.runtime.replica import Replica, ReplicaSettings
-from loadtest.target import free_port
+from loadtest.target import free_ports
 from tests.journal.simulated import Loss, SimulatedDisk
 
 PREFIX = b"\0\0\7\7\0\1"
@@ -77,13 +77,6 @@ async def reached(replica: Replica, position: int) -> None:
             return
         await asyncio.sleep(0.001)
     raise BorealError("this node is stopping")
-
-
-def free_ports(count: int) -> list[int]:
-    ports: set[int] = set()
-    while len(ports) < count:
-        ports.add(free_port())
-    return list(ports)
 
 
 class Gates(SystemNetwork):

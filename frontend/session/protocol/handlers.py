@@ -312,6 +312,7 @@ class Session(Client):
             self.block.statement.begin()  # An inline read has set no mark, so a retry would undo the statement before.
         if not has_waited:
             self.limits.begin_statement()
+        # Only a row lock is awaited here. `StatementRetry` must see the waits for relations to avoid deadlocks.
         if type(end) is LockConflict and end.key.__class__ is bytes and worker is None and self._may_retry_inline():
             self.block.statement.undo()
             waiting = self._run_after_wait(statement, end, commits)

@@ -74,7 +74,7 @@ class StatementRetry:
         self._tasks = tasks
         self._connection = connection
         self._waited_for: list[LockKey] = []  # locks that the current statement has waited for
-        self._granted_relation = 0  # The OID for which it has waited as a writer just before this attempt, or 0.
+        self._granted_relation = 0  # the relation whose ROW EXCLUSIVE lock the statement's last wait granted, or 0
 
     def wait_if_blocked(self, error: BaseException, lock_count: int) -> Generator[Signal, None, bool]:
         """Undo an attempt that ended with `error` and wait until it can be retried. Return False if `error` is final.

@@ -30,8 +30,6 @@ KEYED_CLIENTS, BANK_CLIENTS, PULSE_CLIENTS = 5, 5, 2
 PULSE_PAUSE_SECONDS = 0.005
 LAST_SECONDS = 2.0
 """How long the clients keep running against the recovered cluster after the last fault."""
-LAST_PERIODS_MAX = 10
-"""On a busy machine, that time is repeated until a transaction has committed."""
 CLOCK_ERROR_US = 10_000
 RANGE_SETTINGS = {"range_bytes_max": str(256 << 10), "range_replicas": "1", "replica_lost_seconds": "6"}
 """With one replica in each region, two storage nodes per region are enough for ranges to move."""
@@ -237,14 +235,9 @@ class _Run:
             self._load = os.getloadavg()[0]
             before = len(self._recorder.commits)
             self._end_us = now_us()
-            for _ in range(LAST_PERIODS_MAX):
-                await asyncio.sleep(LAST_SECONDS)
-                if len(self._recorder.commits) > before:
-                    break
-            else:
-                self._problems.append(
-                    f"nothing was committed in {LAST_SECONDS * LAST_PERIODS_MAX:g} s after the faults"
-                )
+            await asyncio.sleep(LAST_SECONDS)
+            if len(self._recorder.commits) == before:
+                self._problems.append(f"nothing was committed in {LAST_SECONDS:g} s after the faults")
         finally:
             self._striking = self._going = False
             try:

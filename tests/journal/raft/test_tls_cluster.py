@@ -21,7 +21,8 @@ from journal.feeds.remote_feed import FeedClient
 from journal.log.event_log import EventLog
 from journal.raft.transport import PROTOCOL_VERSION, Hello, _encode, write_frame
 from journal.runtime.replica import Replica, ReplicaSettings
-from tests.journal.cluster import PREFIX, free_ports, put, run, simulated
+from loadtest.target import free_ports
+from tests.journal.cluster import PREFIX, put, run, simulated
 from tests.journal.feeds.test_catch_up import fetch
 from tests.journal.raft.test_transport import authority
 from tests.journal.simulated import SimulatedDisk

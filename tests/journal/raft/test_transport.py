@@ -28,7 +28,7 @@ from cryptography.x509.oid import NameOID
 from journal.configuration import Peer
 from journal.raft.transport import PROTOCOL_VERSION, Hello, PeerTransport, TurnedAway, _encode, is_well_formed
 from journal.runtime.host import real_environment
-from tests.journal.cluster import free_ports
+from loadtest.target import free_ports
 
 HEARTBEAT: dict[str, Any] = {
     "type": "append_entries",

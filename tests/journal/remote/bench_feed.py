@@ -32,8 +32,8 @@ from journal.remote.port import MemberPort
 from journal.remote.shares import COMMON, EVERYTHING, KEYS, Divider, HotKeys, Interest, events_in
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings
+from loadtest.target import free_ports
 from tests.journal.bench_commit import proposal_of
-from tests.journal.cluster import free_ports
 
 
 class Use(NamedTuple):

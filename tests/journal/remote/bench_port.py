@@ -31,10 +31,10 @@ from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings
+from loadtest.target import free_ports
 from storage.encoding.bounds import SYSTEM_KEYS
 from storage.view import StorageView
 from tests.journal.bench_commit import proposal_of
-from tests.journal.cluster import free_ports
 
 CPU = Kind[int, float]("cpu")
 PROFILE = Kind[bool, bool]("profile")

@@ -16,7 +16,8 @@ from journal.configuration import Peer
 from journal.event import Outcome, Proposal, Verdict
 from journal.remote import follower, links, messages, relays
 from journal.remote.client import JournalClient
-from tests.journal.cluster import free_ports, put
+from loadtest.target import free_ports
+from tests.journal.cluster import put
 from tests.journal.remote.ports import PortCluster, with_ports
 from tests.journal.remote.test_client import TINY, Recorder, barrier, logged, rows, until
 
