@@ -199,8 +199,11 @@ def test_cluster_subcommands_end_to_end(tmp_path: Path) -> None:
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 0, output.read_text()
         assert [found.process(node.name) for node in found.nodes] == [None] * 3
-        for number in processes:
-            assert not is_running(number or 0)
+        # The revived node is no child of the command, which therefore waits only until its data directory is free.
+        deadline = time.monotonic() + WITHIN_SECONDS
+        while any(is_running(number or 0) for number in processes):
+            assert time.monotonic() < deadline
+            time.sleep(0.05)
     finally:
         process.kill()
         process.wait()

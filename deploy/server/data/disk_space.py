@@ -56,6 +56,7 @@ class DiskSpace:
         room_bytes: The free space beyond the reserve. It is not positive while the disk counts as full.
         unwritten_bytes: Returns the size of the data that the node holds in memory and has yet to write.
         data_bytes: Returns the size of the node's data, which limits the ballast file.
+        is_rewriting: Checks whether a flush or compaction is running, which may need the whole reserve.
 
     Raises:
         OSError: The file system cannot be examined.
@@ -71,6 +72,7 @@ class DiskSpace:
         self.room_bytes = self.total_bytes
         self.unwritten_bytes: Callable[[], int] = int
         self.data_bytes: Callable[[], int] = int
+        self.is_rewriting: Callable[[], bool] = bool
         self.measure(is_starting=True)
 
     def fitted(self, size_bytes: int) -> int:
@@ -96,7 +98,8 @@ class DiskSpace:
             return self.room_bytes
         self.free_bytes = free + self._ballast_bytes
         is_too_large = self._ballast_bytes > self.reserve_bytes // 2  # the setting or the node's roles have changed
-        if is_too_large or (self._ballast_bytes and free < self.reserve_bytes // 4):
+        is_needed = free < self.reserve_bytes // 4 or (free < self.reserve_bytes and self.is_rewriting())
+        if is_too_large or (self._ballast_bytes and is_needed):
             logger.warning("%d MB of disk space are free; deleting %s", free >> 20, self._ballast)
             self._ballast.unlink(missing_ok=True)
             self._ballast_bytes = 0
@@ -135,15 +138,19 @@ class DiskSpace:
 
     async def run(self) -> None:
         """Record the trend and maintain the ballast file until canceled."""
+        data_bytes = self.data_bytes()
         while True:
             self.measure()
+            # A compaction follows the writes that fill the disk, and RocksDB does not survive a failed one.
+            was_bytes, data_bytes = data_bytes, self.data_bytes()
+            is_quiet = data_bytes - was_bytes < FILE_BYTES_MIN and not self.is_rewriting()
             now, samples = time.monotonic(), self._samples
             if not samples or now - samples[-1][0] >= SAMPLE_SECONDS:
                 samples.append((now, self.room_bytes))
             most_bytes = min(self.reserve_bytes // 2, BALLAST_BYTES_MAX)
             # A full disk may have room for only a part. The space that deleting the file has freed must stay free.
-            spare_bytes = self.free_bytes - self.reserve_bytes // 2
-            size = min(min(self.data_bytes(), spare_bytes) // BALLAST_BYTES_MIN * BALLAST_BYTES_MIN, most_bytes)
+            spare_bytes = self.free_bytes - (self.reserve_bytes // 2 if is_quiet else 2 * self.reserve_bytes)
+            size = min(min(data_bytes, spare_bytes) // BALLAST_BYTES_MIN * BALLAST_BYTES_MIN, most_bytes)
             if size > self._ballast_bytes:
                 await asyncio.to_thread(self._grow_ballast, size)
             await asyncio.sleep(CHECK_SECONDS)

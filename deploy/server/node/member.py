@@ -111,9 +111,11 @@ class Member(JournalPart):
             replica.feeds.server.base = self.retention
             if not context.hosted_as:  # `boreal serve` restores earlier times from the base snapshot
                 self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
-        context.disk.unwritten_bytes = partial(self._view_bytes, "rocksdb.cur-size-all-mem-tables")
+        context.disk.unwritten_bytes = partial(self._view_property, "rocksdb.cur-size-all-mem-tables")
         if not context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
-            context.disk.data_bytes = lambda: self._event_bytes + self._view_bytes("rocksdb.live-sst-files-size")
+            running = ("rocksdb.num-running-flushes", "rocksdb.num-running-compactions")
+            context.disk.is_rewriting = lambda: any(map(self._view_property, running))
+            context.disk.data_bytes = lambda: self._event_bytes + self._view_property("rocksdb.live-sst-files-size")
         if config.node.members:
             context.spawn(self._hasten_elections())
             self.probe_with(partial(replica.reads.barrier, for_client=False))
@@ -181,7 +183,7 @@ class Member(JournalPart):
     def _event_bytes(self) -> int:
         return self.replica.events.written_lsn - self.replica.events.first_lsn
 
-    def _view_bytes(self, name: str) -> int:
+    def _view_property(self, name: str) -> int:
         return self.view.files.rocksdb_property(name) if self.view is not None and not self.view.is_closed else 0
 
     @property

@@ -121,3 +121,8 @@ def test_a_full_disk_gets_the_part_of_the_ballast_that_fits(
     with pytest.raises(TimeoutError):
         asyncio.run(disk.run())
     assert (tmp_path / "ballast").stat().st_size == 6 * MB
+    disk.is_rewriting = lambda: True
+    for _ in ("deletes the file", "does not create it"):
+        with pytest.raises(TimeoutError):
+            asyncio.run(disk.run())
+        assert not (tmp_path / "ballast").exists()
