@@ -25,6 +25,7 @@ from typing import NamedTuple
 import psycopg
 
 from deploy.server.sandbox.local_cluster import LocalCluster
+from tests.wan import make_regions
 
 ROUNDS = 20
 REST_SECONDS = 0.05
@@ -91,7 +92,7 @@ class _Traced:
 
 @contextmanager
 def _cluster(directory: Path) -> Iterator[tuple[LocalCluster, list[_Traced]]]:
-    cluster = LocalCluster.make(directory, regions=3)
+    cluster = make_regions(directory, regions=3)
     nodes: list[_Traced] = []
     try:
         nodes += [_Traced(cluster, node.name) for node in cluster.nodes]

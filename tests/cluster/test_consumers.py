@@ -33,6 +33,7 @@ from tests.frontend.http.webhook_receiver import Receiver
 from tests.oracle import client
 from tests.stopwatch import stopwatch
 from tests.tiers import FUZZ, SCALE_OUT
+from tests.wan import make_regions
 
 SECONDS = 20 if FUZZ else 3
 KILLS = 20 if FUZZ else 2
@@ -43,7 +44,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("consumers"), pytest.mar
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     count = int(SCALE_OUT)
-    made = LocalCluster.make(tmp_path_factory.mktemp("consumers"), gateways=count, storage_nodes=count)
+    made = make_regions(tmp_path_factory.mktemp("consumers"), gateways=count, storage_nodes=count)
     try:
         for node in made.nodes:
             made.start(node.name)

@@ -33,6 +33,7 @@ from journal.runtime.host import SystemDisk
 from loadtest.target import foreign_environment
 from tests.bucket import bucket
 from tests.tiers import FUZZ
+from tests.wan import make_regions
 
 ROWS = 1_000_000 if FUZZ else 100_000
 WRITE_SECONDS = 20.0
@@ -60,7 +61,7 @@ def restore(cluster: LocalCluster, name: str, *arguments: str) -> subprocess.Com
 @pytest.fixture
 def backup(tmp_path: Path) -> tuple[Path, str]:
     """Return the backup directory of a lost cluster, and a timestamp at which its table had 300 rows."""
-    lost = LocalCluster.make(tmp_path / "lost", settings={"cluster": "shop"})
+    lost = make_regions(tmp_path / "lost", settings={"cluster": "shop"})
     try:
         for name in NAMES:
             lost.start(name)
@@ -93,7 +94,7 @@ def _listed(target: str) -> Any:
 @pytest.mark.release
 def test_new_cluster_starts_from_the_backup(backup: tuple[Path, str], tmp_path: Path) -> None:
     target, timestamp = backup
-    new = LocalCluster.make(tmp_path / "new")
+    new = make_regions(tmp_path / "new")
     try:
         for name in NAMES:
             done = restore(new, name, str(target), "--at", timestamp)
@@ -119,9 +120,9 @@ def test_member_that_was_not_restored_is_rejected(backup: tuple[Path, str], tmp_
     Restoring under the old cluster name is also refused, because members of the old cluster may still be running.
     """
     target, _ = backup
-    old = LocalCluster.make(tmp_path / "old", settings={"cluster": "shop"})
+    old = make_regions(tmp_path / "old", settings={"cluster": "shop"})
     assert "'shop' is the one that was backed up" in restore(old, "n1", str(target)).stderr
-    new = LocalCluster.make(tmp_path / "new")
+    new = make_regions(tmp_path / "new")
     try:
         assert restore(new, "n1", str(target)).returncode == 0
         for name in NAMES:
@@ -150,7 +151,7 @@ def test_many_rows_under_load(tmp_path: Path, capfd: pytest.CaptureFixture[str])
 
 
 def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str], cleanup: ExitStack) -> None:
-    lost = LocalCluster.make(directory / "lost", settings={"cluster": "shop"})
+    lost = make_regions(directory / "lost", settings={"cluster": "shop"})
     cleanup.callback(lost.stop)
     for name in NAMES:
         lost.start(name)
@@ -178,7 +179,7 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str], cleanu
         lost.kill(name)
     follow.kill()
     follow.wait()
-    new = LocalCluster.make(directory / "new")
+    new = make_regions(directory / "new")
     try:
         began = time.monotonic()
         with ThreadPoolExecutor() as threads:

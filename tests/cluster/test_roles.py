@@ -35,6 +35,7 @@ from loadtest.target import foreign_environment
 from tests.cluster.test_local_cluster import ROOT, boreal
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import ScaleOut, Server
+from tests.wan import make_regions
 
 pytestmark = [pytest.mark.xdist_group("roles"), pytest.mark.timeout(300)]
 
@@ -76,7 +77,7 @@ def code_of(cluster: LocalCluster, name: str, path: str) -> int:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """Start n1, g1 and s1, in this order, and check what each says while the next is missing."""
-    made = LocalCluster.make(
+    made = make_regions(
         tmp_path_factory.mktemp("roles"),
         regions=1,
         witness=False,

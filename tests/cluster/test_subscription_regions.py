@@ -19,9 +19,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.server.sandbox.local_cluster import LocalCluster
 from tests.oracle import Oracle
 from tests.stopwatch import stopwatch
+from tests.wan import make_regions
 
 ROUNDS = 30
 ROWS = 100
@@ -68,7 +68,7 @@ def contents(dsn: str) -> tuple[object, ...]:
 
 @pytest.mark.release
 def test_subscriber_converges_despite_failures(tmp_path: Path) -> None:
-    cluster = LocalCluster.make(tmp_path / "cluster")
+    cluster = make_regions(tmp_path / "cluster")
     full = [node for node in cluster.nodes if not node.witness]
     chance = random.Random(5)
     try:
@@ -130,7 +130,7 @@ def test_subscriber_converges_despite_failures(tmp_path: Path) -> None:
 @pytest.mark.release
 def test_subscriber_receives_every_outbox_event(tmp_path: Path) -> None:
     """Each event is inserted and deleted in one transaction, alternately in the two regions."""
-    cluster = LocalCluster.make(tmp_path / "cluster")
+    cluster = make_regions(tmp_path / "cluster")
     full = [node for node in cluster.nodes if not node.witness]
     table = "create table outbox (id int primary key, region text)"
 

@@ -32,6 +32,7 @@ from frontend.wire.codec import messages
 from tests.frontend.http.sql_client import rows_of
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields
 from tests.stopwatch import stopwatch
+from tests.wan import SMALL_WAN, make_regions
 
 WITHIN_SECONDS = 15.0
 FAULTS_SECONDS = 0.3
@@ -42,7 +43,7 @@ pytestmark = [pytest.mark.xdist_group("three_regions"), pytest.mark.timeout(120)
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    made = LocalCluster.make(tmp_path_factory.mktemp("regions"))
+    made = make_regions(tmp_path_factory.mktemp("regions"))
     try:
         for node in made.nodes:
             made.start(node.name)
@@ -562,7 +563,7 @@ def test_wide_area(cluster: LocalCluster) -> None:
                 connection.execute("INSERT INTO t VALUES (%s)", (5000 + 2 * number + offset,))
                 times.append((time.monotonic() - began) * 1000)
         medians[name] = sorted(times)[4]
-    cluster.set_wan({})
+    cluster.set_wan(SMALL_WAN)
     print(f"p50 ms with 40 ms round trips: leader's region {medians[leader]:.1f}, other {medians[other]:.1f}")
     assert cluster.leader() == leader
     assert medians[leader] >= 40
@@ -602,7 +603,7 @@ def test_ddl_in_one_region_is_immediately_visible_in_the_other(cluster: LocalClu
             with pytest.raises(psycopg.Error, match="position 1000000 does not exist yet"):
                 there.execute("SELECT 1 AS OF POSITION 1000000")
     finally:
-        cluster.set_wan({})
+        cluster.set_wan(SMALL_WAN)
 
 
 def test_draining_the_leader_hands_over(cluster: LocalCluster) -> None:

@@ -26,12 +26,12 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.server.sandbox.local_cluster import LocalCluster
 from loadtest.target import free_port
 from tests.compat.test_subscription import TYPES
 from tests.oracle import Oracle
 from tests.server import Server
 from tests.stopwatch import stopwatch
+from tests.wan import make_regions
 
 RELEASE = "pydbzengine==3.6.3.0"
 PAGE = Path(__file__).parents[2] / "docs" / "guides" / "logical-replication.md"
@@ -369,7 +369,7 @@ def test_no_change_is_lost_when_the_node_is_killed(python: Path, tmp_path: Path)
 
 def test_engine_fails_over_to_another_node(python: Path, tmp_path: Path) -> None:
     """The engine is reconfigured for another node and resumes there from the same slot."""
-    cluster = LocalCluster.make(tmp_path / "cluster")
+    cluster = make_regions(tmp_path / "cluster")
     first, second = (node for node in cluster.nodes if not node.witness)
     try:
         for node in cluster.nodes:

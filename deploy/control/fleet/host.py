@@ -9,6 +9,7 @@ import shutil
 import socket
 import time
 from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -34,8 +35,11 @@ from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
 from deploy.server.config import ConfigError
+from deploy.server.sandbox.faults import Faults, FaultyNetwork
 from journal.channel import Kind
+from journal.environment import Network
 from journal.errors import HistoryDiffers
+from journal.runtime.host import SystemNetwork
 
 logger = logging.getLogger(__name__)
 
@@ -90,8 +94,8 @@ class FleetHost:
         own = self._own = own_host(settings)
         contexts, tasks = host_contexts(settings.directory, key), Tasks()
         self._tasks = tasks
-        shared = shared_settings(settings)
-        links = self._links = Links(Presence(own.name, (own.address, own.port), shared, state.version), contexts, tasks)
+        presence = Presence(own.name, (own.address, own.port), shared_settings(settings), state.version)
+        links = self._links = Links(presence, contexts, tasks, _network(settings, tasks))
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
         self._repair = Repair(settings, control, links, tasks, store, supervisor)
@@ -302,3 +306,11 @@ class FleetHost:
                 problems.append(f"{what} in cluster {', '.join(keys[:_LISTED_MAX])}{more}")
         awake = sorted({key for presence in links.present.values() for key in presence.demanded})
         return FleetStatus(hosts, list(state.placements.values()), awake, problems)
+
+
+def _network(settings: ServiceSettings, tasks: Tasks) -> Network:
+    if not settings.faults_file:
+        return SystemNetwork()
+    faults = Faults(Path(settings.faults_file), ())
+    tasks.spawn(faults.run())
+    return FaultyNetwork(SystemNetwork(), faults)

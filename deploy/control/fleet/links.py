@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import logging
 import ssl
 from collections.abc import Awaitable, Callable, Collection
@@ -16,8 +17,9 @@ from deploy.control.fleet.tasks import EXPECTED, Tasks
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Channel, Endpoint, Kind, Reply
 from journal.configuration import Peer
+from journal.environment import Network
 from journal.errors import BorealError
-from journal.runtime.host import real_environment
+from journal.runtime.host import SystemNetwork, real_environment
 
 logger = logging.getLogger(__name__)
 
@@ -81,17 +83,25 @@ class Links:
     """This host's connections. Every host has the same name in TLS, because all have the fleet's key.
 
     Attributes:
+        network: Opens all connections to other hosts.
         present: The presence of each host that is connected, and of this one.
         on_change: Callbacks for changes of `present`.
         problem: Why the latest attempt to connect failed.
     """
 
-    def __init__(self, own: Presence, contexts: tuple[ssl.SSLContext, ssl.SSLContext], tasks: Tasks) -> None:
+    def __init__(
+        self,
+        own: Presence,
+        contexts: tuple[ssl.SSLContext, ssl.SSLContext],
+        tasks: Tasks,
+        network: Network | None = None,
+    ) -> None:
+        self.network = network or SystemNetwork()
         self.name = own.name
         self.present = {own.name: own}
         self.on_change: list[Callable[[], None]] = []
         self.problem = ""
-        self.endpoint = open_endpoint(contexts)
+        self.endpoint = open_endpoint(contexts, network)
         self.endpoint.serve(_PRESENCE, self._on_presence)
         self._tasks = tasks
         self._names: dict[Channel, str] = {}
@@ -231,9 +241,10 @@ def known_addresses(settings: ServiceSettings, state: State) -> set[Address]:
     return addresses | {(host.address, host.port) for host in state.hosts.values()}
 
 
-def open_endpoint(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> Endpoint:
+def open_endpoint(contexts: tuple[ssl.SSLContext, ssl.SSLContext], network: Network | None = None) -> Endpoint:
     """Return the end of a host's channels, or of those of a command that has the fleet's key."""
-    return Endpoint(real_environment(), "fleet", LINK, "", *contexts)
+    environment = dataclasses.replace(real_environment(), network=network or SystemNetwork())
+    return Endpoint(environment, "fleet", LINK, "", *contexts)
 
 
 def peer_at(address: Address) -> Peer:

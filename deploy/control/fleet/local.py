@@ -14,8 +14,9 @@ import random
 import signal
 import socket
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -26,6 +27,16 @@ from deploy.control.service.server import prepare_directory, run_service
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import lock
+from deploy.server.sandbox.faults import (
+    FaultSettings,
+    Wan,
+    change_faults,
+    delay_between,
+    read_faults,
+    write_delays,
+    write_faults,
+)
+from deploy.server.sandbox.local_cluster import parse_wan
 from journal.durable_files import replace_file
 from journal.errors import BorealError
 from journal.system.linux import exit_with_parent
@@ -35,20 +46,70 @@ _PORTS = range(27_000, 32_000)
 """A host keeps its fleet port, so that must lie below those that the kernel gives to outgoing connections."""
 
 
+class FleetFaults:
+    """Writes the `faults_file` of each host on this machine, at first without faults. Hosts are given by index.
+
+    A fault applies to the host's own connections, to the clients that it relays, and to all its nodes.
+    """
+
+    def __init__(self, hosts: Sequence[ServiceSettings]) -> None:
+        regions = list(dict.fromkeys(host.region for host in hosts))
+        self._regions = [regions.index(host.region) for host in hosts]
+        self._files = [Path(host.faults_file) for host in hosts]
+        ports = {str(number): host.fleet_port for number, host in enumerate(hosts)}
+        for file in self._files:
+            write_faults(file, FaultSettings(added_ports=ports))
+
+    def set_wan(self, wan: Wan) -> None:
+        """Set the delays between the regions, which are numbered in the order of their first hosts."""
+        for file, own in zip(self._files, self._regions, strict=True):
+            write_delays(file, {str(host): delay_between(wan, own, each) for host, each in enumerate(self._regions)})
+
+    def cut(self, sources: Collection[int], targets: Collection[int]) -> None:
+        """Stall the connections that `sources` open to `targets`, which carry Raft's messages in that direction."""
+        for file in (self._files[each] for each in sources):
+            change_faults(file, cut=tuple(sorted({*read_faults(file).cut, *map(str, targets)})))
+
+    def partition(self, hosts: Collection[int], *, outbound: bool = True, inbound: bool = True) -> None:
+        """Cut the connections from these hosts to all others, and those from all others to them."""
+        others = set(range(len(self._files))).difference(hosts)
+        if outbound:
+            self.cut(hosts, others)
+        if inbound:
+            self.cut(others, hosts)
+
+    def skew(self, host: int, skew_us: int) -> None:
+        """Step the wall clock of a host's nodes to this far ahead of the machine's. The service keeps the true time."""
+        change_faults(self._files[host], skew_us=skew_us)
+
+    def heal(self) -> None:
+        """Clear all partitions and clock skew. Delays remain."""
+        for file in self._files:
+            change_faults(file, cut=(), skew_us=0)
+
+
 def run_local_fleet(
     settings: ServiceSettings,
     regions: Sequence[str],
     zone_count: int,
+    wan: str | None,
     announce: Callable[[str], None],
     *,
     shows_secret: bool,
 ) -> None:
-    """Run one host for each zone of each region, like `run_service`. Raise ConfigError for too few hosts."""
+    """Run one host for each zone of each region, like `run_service`.
+
+    Raise ConfigError for too few hosts, and ClusterError if `wan` is not valid for `parse_wan`.
+    """
     if len(regions) * zone_count < MEMBERS:
         raise ConfigError(f"a fleet needs at least {MEMBERS} hosts: name more --regions or --zones")
+    delays = parse_wan(wan, len(regions)) if wan else {}
     prepare_directory(settings)
     with lock(settings.directory):
-        first, *others = hosts = _layout(settings, regions, zone_count)
+        hosts = _layout(settings, regions, zone_count)
+        if delays:
+            hosts = [replace(host, faults_file=str(host.directory / "faults.json")) for host in hosts]
+        first, *others = hosts
         for extra in {*(first.directory / "hosts").glob("*")} - {host.directory for host in others}:
             raise ConfigError(
                 f"this fleet also has the host {extra.name}: start it with its earlier --regions and --zones"
@@ -58,6 +119,8 @@ def run_local_fleet(
         for each in others:
             prepare_directory(each)
             replace_file(each.fleet_key_file, first.fleet_key_file.read_bytes())
+        if delays:
+            FleetFaults(hosts).set_wan(delays)
     children = [
         multiprocessing.get_context("fork").Process(target=_run_host, args=(each, os.getpid())) for each in others
     ]

@@ -31,7 +31,6 @@ from frontend.errors import SqlError
 from journal.channel import Kind
 from journal.frames import read_frame, write_frame
 from journal.pending_connections import PendingConnections
-from journal.runtime.host import SystemNetwork
 
 CONNECTING_MAX = 32
 CONNECT_SECONDS_MAX = 5.0
@@ -171,7 +170,9 @@ class Relay:
                     async with self._connecting, asyncio.timeout(CONNECT_SECONDS_MAX):
                         if not self._links.is_up(host.name):
                             return False
-                        reader, writer = await SystemNetwork().connect(f"{RELAY}@{host.address}", host.port, self._tls)
+                        reader, writer = await self._links.network.connect(
+                            f"{RELAY}@{host.address}", host.port, self._tls
+                        )
                     closing.callback(writer.close)
                     closing.enter_context(self._counted(writer, host.name))
                     write_frame(writer, msgspec.msgpack.encode((self._links.name, node.identifier, message)))

@@ -133,6 +133,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             load must be low before it loses one.
         storage_node_bytes: A cluster in a fleet gets two storage nodes per region at this size, and another for each
             further half of it.
+        faults_file: For testing. As for a node, but it applies to a host of a fleet and to all its nodes. `--wan`
+            sets it.
     """
 
     data_directory: str = "./boreal-service"
@@ -180,6 +182,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     grow_seconds: Annotated[float, Meta(ge=1)] = 30.0
     shrink_seconds: Annotated[float, Meta(ge=1)] = 120.0
     storage_node_bytes: Annotated[int, Meta(ge=1 << 20)] = 16 << 30
+    faults_file: str = ""
 
     @property
     def directory(self) -> Path:
@@ -250,6 +253,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             "authentication": "iam-or-password" if self.profile == "postgres" else "scram",
             "source_vpcs": self.source_vpcs,
             "organizations": self.organizations,
+            "faults_file": self.faults_file and os.path.abspath(self.faults_file),
             "kms_key": self.kms_key,
             "access_keys_file": str(self.access_keys_file),
             "tls_certificate_file": str(tls.certificate_file),

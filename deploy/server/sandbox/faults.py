@@ -4,11 +4,11 @@
 
 `boreal cluster` uses this to simulate a WAN on one machine, without privileges and without changing production code: a
 `Network`, a `WallClock` and a `Disk` (`deploy.server.sandbox.faulty_disk`) replace the host's (`journal.environment`).
+In a fleet, a host and all its nodes share one file, and the peers are the other hosts (`deploy.control.fleet.local`).
 
-**Delays** apply to both directions of every connection that this node opened. The value is the one-way delay, half a
-round trip. A connection between members carries messages in one direction only and is opened by the sender, so each
-direction between two nodes has the delay from the sender's file. A channel (`journal.channel`) carries both
-directions, with the delay of the node that opened it. Opening a connection costs two round trips, as TCP and TLS would.
+**Delays** apply to both directions of every connection that this node opened. A connection between members carries
+messages in one direction only and is opened by the sender. A channel (`journal.channel`) carries both directions.
+Jitter never reorders data. Opening a connection costs two round trips, as TCP and TLS would.
 
 **Cuts** behave like a lost link. Nothing reaches the peer, neither side is notified, and written data stays queued (TCP
 would retransmit it). After three seconds the connection is closed, as the kernel closes silent ones
@@ -22,14 +22,16 @@ error is logged and the previous faults stay active.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
+import random
 import ssl
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -46,6 +48,23 @@ CUT_SECONDS_MAX = 3.0
 """A connection that stays cut for longer than this is closed."""
 _CHUNK_BYTES = 256 << 10
 _ROUND_TRIPS_TO_CONNECT = 2
+_TOPOLOGY = ("delays_ms", "return_delays_ms", "jitter_ms", "added_ports")
+
+
+class Delay(NamedTuple):
+    """The one-way delays of a link. Each message takes up to `jitter_us` longer, at random."""
+
+    out_us: float
+    back_us: float
+    jitter_us: float = 0
+
+    def reversed(self) -> Delay:
+        """Return the same link as its other end sees it."""
+        return Delay(self.back_us, self.out_us, self.jitter_us)
+
+
+Wan = Mapping[tuple[int, int], Delay | int]
+"""The links between pairs of regions, by index. A number is a round-trip time in microseconds with equal halves."""
 
 
 class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -53,6 +72,8 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
 
     Attributes:
         delays_ms: One-way delay to each peer, by name.
+        return_delays_ms: One-way delay from each peer, where it differs.
+        jitter_ms: The most that is added at random to each delay to or from a peer.
         cut: Peers that this node cannot send to.
         skew_us: How far this node's wall clock is ahead.
         disk_delay_ms: Latency added to every fsync.
@@ -61,11 +82,18 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     """
 
     delays_ms: dict[str, float] = {}
+    return_delays_ms: dict[str, float] = {}
+    jitter_ms: dict[str, float] = {}
     cut: tuple[str, ...] = ()
     skew_us: int = 0
     disk_delay_ms: Annotated[float, Meta(ge=0, le=60_000)] = 0.0
     disk_full: bool = False
     added_ports: dict[str, int] = {}
+
+    def delay_to(self, name: str) -> Delay:
+        """Return the delays of the link to a peer."""
+        out_ms = self.delays_ms.get(name, 0.0)
+        return Delay(1000 * out_ms, 1000 * self.return_delays_ms.get(name, out_ms), 1000 * self.jitter_ms.get(name, 0))
 
 
 def read_faults(file: Path) -> FaultSettings:
@@ -87,6 +115,29 @@ def write_faults(file: Path, faults: FaultSettings) -> None:
     os.replace(temporary, file)
 
 
+def change_faults(file: Path, **changes: object) -> None:
+    """Replace some fields of a faults file."""
+    write_faults(file, msgspec.structs.replace(read_faults(file), **changes))
+
+
+def write_delays(file: Path, delays: Mapping[str, Delay]) -> None:
+    """Replace the delays in a faults file by those given for each peer."""
+    change_faults(
+        file,
+        delays_ms={name: each.out_us / 1000 for name, each in delays.items() if any(each)},
+        return_delays_ms={name: each.back_us / 1000 for name, each in delays.items() if each.back_us != each.out_us},
+        jitter_ms={name: each.jitter_us / 1000 for name, each in delays.items() if each.jitter_us},
+    )
+
+
+def delay_between(wan: Wan, source: int, target: int) -> Delay:
+    """Return the delays from one region to another, which are zero if `wan` does not have the pair."""
+    link = wan.get((source, target), wan.get((target, source), 0))
+    if not isinstance(link, Delay):
+        return Delay(link / 2, link / 2)
+    return link if (source, target) in wan else link.reversed()
+
+
 class Faults:
     """The active faults and the connections they apply to."""
 
@@ -103,9 +154,12 @@ class Faults:
         added = (name for name, added_port in self.settings.added_ports.items() if added_port == port)
         return self._names.get((host, port)) or next(added, "")
 
-    def delay_seconds(self, name: str) -> float:
-        """Return the one-way delay to a peer."""
-        return self.settings.delays_ms.get(name, 0.0) / 1000
+    def delay_seconds(self, name: str, *, is_return: bool = False) -> float:
+        """Return the delay of one message to a peer, or from it, including jitter."""
+        if name not in self.settings.delays_ms:
+            return 0.0
+        out_us, back_us, jitter_us = self.settings.delay_to(name)
+        return ((back_us if is_return else out_us) + jitter_us * random.random()) / 1e6
 
     def is_cut(self, name: str) -> bool:
         """Check whether a simulated network partition prevents this node from sending to the peer."""
@@ -136,7 +190,8 @@ class Faults:
         else:
             fields = msgspec.structs.asdict(self.settings)
             active = {name: value for name, value in fields.items() if value and name != "added_ports"}
-            logger.log(logging.WARNING if active else logging.INFO, "active faults: %s", active or "none")
+            level = logging.WARNING if active.keys() - _TOPOLOGY else logging.INFO
+            logger.log(level, "active faults: %s", active or "none")
 
 
 class SkewedClock(SystemClock):
@@ -169,7 +224,8 @@ class FaultyNetwork:
         If the link is cut, raise TimeoutError after `CUT_SECONDS_MAX`, unless the caller times out first.
         """
         faults, name = self._faults, self._faults.peer_at(host, port)
-        await asyncio.sleep(2 * _ROUND_TRIPS_TO_CONNECT * faults.delay_seconds(name))
+        round_trip = faults.delay_seconds(name) + faults.delay_seconds(name, is_return=True)
+        await asyncio.sleep(_ROUND_TRIPS_TO_CONNECT * round_trip)
         if faults.is_cut(name):
             await asyncio.sleep(CUT_SECONDS_MAX)
             raise TimeoutError(f"{name} does not answer (cut)")
@@ -181,8 +237,9 @@ class FaultyNetwork:
 class _DelayLine:
     """One direction of a link: passes chunks to `deliver` after the delay, and holds them while the link is cut."""
 
-    def __init__(self, faults: Faults, name: str, deliver: Callable[[bytes], None]) -> None:
+    def __init__(self, faults: Faults, name: str, deliver: Callable[[bytes], None], *, is_return: bool) -> None:
         self.byte_count = 0
+        self._is_return = is_return
         self._faults = faults
         self._name = name
         self._deliver = deliver
@@ -192,9 +249,8 @@ class _DelayLine:
 
     def put(self, data: bytes) -> None:
         """Deliver `data` after the chunks that are waiting, and not before the configured delay."""
-        settings, name = self._faults.settings, self._name
-        delay = settings.delays_ms.get(name, 0.0) / 1000
-        if not delay and not self._chunks and name not in settings.cut:
+        delay = self._faults.delay_seconds(self._name, is_return=self._is_return)
+        if not delay and not self._chunks and not self._faults.is_cut(self._name):
             self._deliver(data)
             return
         self._chunks.append((time.monotonic() + delay, data))
@@ -237,8 +293,11 @@ class _Link(asyncio.Transport):
         self._inner_reader = reader
         self._inner_writer = writer  # keep a reference: a garbage-collected writer closes its transport
         self._inner = writer.transport
-        self._outbound = _DelayLine(faults, name, self._send)
-        self._inbound = _DelayLine(faults, name, self._receive)
+        self._outbound = _DelayLine(faults, name, self._send, is_return=False)
+        self._inbound = _DelayLine(faults, name, self._receive, is_return=True)
+        self._may_read = asyncio.Event()
+        self._may_read.set()
+        self.reader.set_transport(self)
         self._cut_since = 0.0
         self._closing = False
         self._pump = self.loop.create_task(self._read())
@@ -248,7 +307,7 @@ class _Link(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send `data` after the configured delay."""
-        if not self._closing:
+        if data and not self._closing:
             self._outbound.put(bytes(data))
 
     def get_write_buffer_size(self) -> int:
@@ -267,20 +326,32 @@ class _Link(asyncio.Transport):
         """Return False: connections between members are never half-closed."""
         return False
 
+    def pause_reading(self) -> None:
+        """Stop taking data from the peer, because `reader` is full."""
+        self._may_read.clear()
+
+    def resume_reading(self) -> None:
+        """Undo `pause_reading`."""
+        self._may_read.set()
+
     def abort(self) -> None:
-        """Close the link, exactly like `close`."""
-        self.close()
+        """Close the link and drop the data in flight."""
+        self._stop_reading()
+        self._faults.links.discard(self)
+        self._outbound.close()
+        self._inner.close()
 
     def close(self) -> None:
-        """Close the link and drop the data in flight, as a real network would."""
-        if self._closing:
-            return
+        """Close the link. The peer notices that after the data in flight."""
+        if not self._closing:
+            self._stop_reading()
+            self._outbound.put(b"")
+
+    def _stop_reading(self) -> None:
         self._closing = True
-        self._faults.links.discard(self)
         self._pump.cancel()
-        self._outbound.close()
         self._inbound.close()
-        self._inner.close()
+        self.reader.feed_eof()
 
     # ---- delivery ----------------------------------------------------------------------------------------------------
 
@@ -294,19 +365,19 @@ class _Link(asyncio.Transport):
             self._cut_since = self.loop.time()
         elif self.loop.time() - self._cut_since > CUT_SECONDS_MAX:
             self.reader.set_exception(TimeoutError(f"{self._name} does not answer (cut)"))
-            self.close()
+            self.abort()
 
     async def _read(self) -> None:
-        try:
+        with contextlib.suppress(OSError):  # a reset arrives as the end of the data, which it must not overtake
             while data := await self._inner_reader.read(_CHUNK_BYTES):
                 self._inbound.put(data)
-        except OSError as error:
-            self.reader.set_exception(error)
-            return
+                await self._may_read.wait()
         self._inbound.put(b"")
 
     def _send(self, data: bytes) -> None:
-        if not self._inner.is_closing():
+        if not data:
+            self.abort()
+        elif not self._inner.is_closing():
             self._inner.write(data)
 
     def _receive(self, data: bytes) -> None:

@@ -39,7 +39,15 @@ from deploy.server.certificates import CA_CERTIFICATE, make_authority, make_node
 from deploy.server.config import KINDS, ConfigError, load
 from deploy.server.data_directory import holder, wait_until_free
 from deploy.server.monitoring.status import NodeStatus, fetch_status
-from deploy.server.sandbox.faults import FaultSettings, read_faults, write_faults
+from deploy.server.sandbox.faults import (
+    Delay,
+    FaultSettings,
+    Wan,
+    change_faults,
+    delay_between,
+    read_faults,
+    write_delays,
+)
 from journal.errors import BorealError
 
 HOST = "127.0.0.1"
@@ -131,17 +139,27 @@ def parse_duration_us(text: str) -> int:
     return round(float(found[1]) * _UNIT_US[found[2]])
 
 
-def parse_wan(text: str, count: int) -> dict[tuple[int, int], int]:
-    """Parse `--wan` into round-trip times in microseconds, keyed by pairs of zero-based node indexes.
+def parse_wan(text: str, count: int) -> dict[tuple[int, int], Delay]:
+    """Parse `--wan` into delays, keyed by pairs of zero-based indexes of `count` regions.
 
-    The text lists the times in the order 1-2, 1-3, …, 2-3, …. Raise ClusterError for invalid input.
+    The text lists the links in the order 1-2, 1-3, …, 2-3, …. Each is a round-trip time (`80ms`) or its two directions
+    (`30ms+50ms`), optionally with jitter (`80ms~2ms`). Raise ClusterError for invalid input.
     """
     pairs = list(itertools.combinations(range(count), 2))
-    times = [parse_duration_us(part) for part in text.split(",")]
-    if len(times) != len(pairs) or min(times) < 0:
+    delays = [_parse_delay(part) for part in text.split(",")]
+    if len(delays) != len(pairs) or min(map(min, delays)) < 0:
         shown = ", ".join(f"{first + 1}-{second + 1}" for first, second in pairs)
         raise ClusterError(f"--wan {text}: {len(pairs)} round-trip times are needed, for the pairs {shown}")
-    return dict(zip(pairs, times, strict=True))
+    return dict(zip(pairs, delays, strict=True))
+
+
+def _parse_delay(text: str) -> Delay:
+    times, has_jitter, jitter = text.partition("~")
+    out, has_directions, back = times.partition("+")
+    out_us, jitter_us = parse_duration_us(out), parse_duration_us(jitter) if has_jitter else 0
+    if has_directions:
+        return Delay(out_us, parse_duration_us(back), jitter_us)
+    return Delay(out_us / 2, out_us / 2, jitter_us)
 
 
 def _spawn(arguments: list[str], environment: dict[str, str], log: IO[bytes]) -> subprocess.Popen[bytes]:
@@ -554,9 +572,10 @@ class LocalCluster:
         place = NodePlace(name, region, False, *_ports(1, 0)[0], roles, False)
         self.nodes = (*self.nodes, place)
         self._write()
-        for other, delay_ms in self.faults(neighbor).delays_ms.items() if neighbor else ():
-            for one, to in ((name, other), (other, name)):
-                self._change_faults(one, delays_ms={**self.faults(one).delays_ms, to: delay_ms})
+        delays = self._delays(neighbor) if neighbor else {}
+        write_delays(self._faults_file(name), delays)
+        for other, delay in delays.items():
+            write_delays(self._faults_file(other), {**self._delays(other), name: delay.reversed()})
         return place
 
     def send_admin_request(self, order: MemberOrder | LeaderOrder) -> None:
@@ -593,13 +612,16 @@ class LocalCluster:
         if not self._signal(name, number):
             raise _not_running(name)
 
-    def set_wan(self, round_trips_us: Mapping[tuple[int, int], int]) -> None:
-        """Set the round-trip times between regions, given as pairs of indexes into `nodes`. Each way takes half."""
-        between = {frozenset(self.nodes[place].region for place in pair): us for pair, us in round_trips_us.items()}
+    def set_wan(self, wan: Wan) -> None:
+        """Set the delays between regions. The index of a region is that of its first node in `nodes`."""
+        index = [node.region for node in self.nodes].index
         for node in self.nodes:
-            times_us = {other.name: between.get(frozenset((node.region, other.region))) for other in self.nodes}
-            delays = {name: round_trip_us / 2000 for name, round_trip_us in times_us.items() if round_trip_us}
-            self._change_faults(node.name, delays_ms=delays)
+            delays = {other.name: delay_between(wan, index(node.region), index(other.region)) for other in self.nodes}
+            write_delays(self._faults_file(node.name), delays)
+
+    def _delays(self, name: str) -> dict[str, Delay]:
+        faults = self.faults(name)
+        return {other: faults.delay_to(other) for other in faults.delays_ms}
 
     def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:
         """Partition the named nodes from all others.
@@ -655,8 +677,7 @@ class LocalCluster:
         return read_faults(self._faults_file(name))
 
     def _change_faults(self, name: str, **changes: object) -> None:
-        file = self._faults_file(name)
-        write_faults(file, msgspec.structs.replace(read_faults(file), **changes))
+        change_faults(self._faults_file(name), **changes)
 
     def _faults_file(self, name: str) -> Path:
         return self.directory / name / "faults.json"

@@ -32,7 +32,7 @@ from deploy.tools.cli.discovery import (
     sql_command,
 )
 from deploy.tools.cli.errors import CommandError, NumberRange
-from deploy.tools.cli.options import directory_option, file_option, option, seconds_option
+from deploy.tools.cli.options import directory_option, file_option, option, seconds_option, wan_option
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -389,14 +389,7 @@ def cluster() -> None:
     metavar="N",
     help="Node i listens on N+i, N+100+i (HTTP) and N+200+i (peers). 0 picks free ports.",
 )
-@click.option(
-    "--wan",
-    metavar="T,T,T",
-    help=(
-        "Simulated round-trip times between regions 1-2, 1-3, 2-3 and so on, such as 12ms,62ms,60ms. Each direction "
-        "takes half."
-    ),
-)
+@wan_option
 @click.option(
     "--set", "settings", multiple=True, metavar="KEY=VALUE", help="A setting for every new node; may be repeated."
 )

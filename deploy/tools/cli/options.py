@@ -38,3 +38,13 @@ directory_option = partial(option, type=click.Path(path_type=Path), metavar="DIR
 file_option = partial(option, type=click.Path(path_type=Path), metavar="FILE")
 seconds_option = partial(option, metavar="SECONDS")
 json_option = option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+
+
+wan_option = click.option(
+    "--wan",
+    metavar="T,T,T",
+    help=(
+        "Simulated round-trip times between regions 1-2, 1-3, 2-3 and so on, such as 12ms,62ms,60ms. 30ms+50ms gives "
+        "the two directions, and 80ms~2ms delays each message by up to 2 ms more."
+    ),
+)

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from deploy.server.config import load_settings
-from deploy.tools.cli.options import file_option, seconds_option
+from deploy.tools.cli.options import file_option, seconds_option, wan_option
 from journal.system import require_linux
 
 
@@ -29,7 +29,8 @@ from journal.system import require_linux
 @file_option("--config", "config_file", help="TOML configuration file.")
 @click.option("--regions", metavar="NAME,...", help="Run a whole fleet with these regions on this machine.")
 @click.option("--zones", type=click.IntRange(1, 6), metavar="N", help="With --regions: hosts per region [default: 3].")
-def serve(config_file: Path | None, regions: str | None, zones: int | None, **flags: Any) -> None:
+@wan_option
+def serve(config_file: Path | None, regions: str | None, zones: int | None, wan: str | None, **flags: Any) -> None:
     """Run many clusters behind Aurora DSQL's API, in the foreground.
 
     A cluster runs only while it is in use. It is a single node, or has three members if the service is part of a fleet.
@@ -53,9 +54,9 @@ def serve(config_file: Path | None, regions: str | None, zones: int | None, **fl
         if settings.isolate_accounts:
             raise click.UsageError("--regions cannot be combined with the setting isolate_accounts")
         names = [load_settings(ServiceSettings, None, {}, {"region": each}).region for each in regions.split(",")]
-        run_local_fleet(settings, list(dict.fromkeys(names)), zones or 3, click.echo, shows_secret=shows_secret)
-    elif zones is not None:
-        raise click.UsageError("--zones requires --regions")
+        run_local_fleet(settings, list(dict.fromkeys(names)), zones or 3, wan, click.echo, shows_secret=shows_secret)
+    elif zones is not None or wan is not None:
+        raise click.UsageError(f"{'--zones' if zones else '--wan'} requires --regions")
     elif settings.fleet_host:
         from deploy.control.fleet.host import FleetHost
 

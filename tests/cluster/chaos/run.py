@@ -24,6 +24,7 @@ from tests.cluster.chaos.nemesis import Nemesis, faults
 from tests.cluster.chaos.node import SHORTCUTS
 from tests.cluster.chaos.recorder import Recorder, now_us
 from tests.cluster.chaos.sessions import AsyncpgSession, PsycopgSession
+from tests.wan import make_regions
 
 KEYED_CLIENTS, BANK_CLIENTS, PULSE_CLIENTS = 5, 5, 2
 """Together with the pgbench clients at two gateways, these make sixteen."""
@@ -136,7 +137,7 @@ class _Run:
             **(RANGE_SETTINGS if plan.storage_nodes else {}),
             **plan.settings,
         }
-        cluster = LocalCluster.make(
+        cluster = make_regions(
             self._directory / "cluster",
             regions=plan.regions,
             gateways=plan.gateways,

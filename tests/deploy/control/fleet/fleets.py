@@ -21,8 +21,12 @@ import psycopg
 from deploy.control.fleet.commands import STATUS, FleetStatus, ask
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.local import FleetFaults
+from deploy.control.service.settings import ServiceSettings
+from deploy.server.sandbox.local_cluster import parse_wan
 from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.service.aws import Dsql, Service
+from tests.wan import SMALL_WAN
 
 EAST, OHIO, WEST = "us-east-1", "us-east-2", "us-west-2"
 Described = dict[str, Any]
@@ -42,16 +46,25 @@ def boreal(*words: object, status: int = 0) -> str:
 
 
 class Fleet:
-    """One host for each of `regions`, numbered from 0. `services` has those that run."""
+    """One host for each of `regions`, numbered from 0. `services` has those that run.
 
-    def __init__(self, directory: Path, *regions: str, **settings: object) -> None:
+    With several regions, `wan` gives their delays like `--wan`, and `faults` injects partitions and clock steps.
+    """
+
+    def __init__(self, directory: Path, *regions: str, wan: str = "", **settings: object) -> None:
         self.root, self.regions, self.services = directory, regions, dict[int, Service]()
         ports = free_ports(len(regions))
         shared = {"fleet_host": "127.0.0.1", "fleet_seeds": [f"127.0.0.1:{port}" for port in ports[:2]], **settings}
+        region_count, hosts = len(set(regions)), []
         for number, region in enumerate(regions):
             own = {**shared, "region": region, "fleet_port": ports[number], "data_directory": str(self.data(number))}
+            if region_count > 1:
+                own["faults_file"] = file = str(directory / f"{number}-faults.json")
+                hosts.append(ServiceSettings(region=region, fleet_port=ports[number], faults_file=file))
             lines = [f"{name} = {msgspec.json.encode(value).decode()}\n" for name, value in own.items()]
             self.config(number).write_text("".join(lines))
+        self.faults = FleetFaults(hosts)
+        self.faults.set_wan(parse_wan(wan, region_count) if wan else SMALL_WAN)
         boreal("fleet", "init", "--config", self.config(0))
         self._key = (self.data(0) / "fleet.key").read_bytes()
 

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
+from typing import Any
 
 import psycopg
 import pytest
@@ -25,6 +26,7 @@ from journal.configuration import Peer
 from journal.runtime.host import real_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, refused
+from tests.wan import SMALL_WAN
 
 pytestmark = [pytest.mark.xdist_group("fleet"), pytest.mark.timeout(600)]
 INVALID = "ValidationException"
@@ -62,6 +64,26 @@ def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:
     assert east.delete_cluster(**one)["status"] == "DELETING"
     ohio.get_waiter("cluster_not_exists").wait(**other, WaiterConfig=QUICKLY)
     until(lambda: not any(any(fleet.root.glob(f"*/*/clusters/{each['identifier']}*")) for each in (first, second)))
+
+
+def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
+    first, _ = fleet.pair()
+    fleet.run(0, first, "CREATE TABLE t (id int)")
+    with fleet.connect(0, first) as direct, fleet.connect(1, first) as relayed:
+
+        def seconds_of(connection: psycopg.Connection[Any], statement: bytes) -> float:
+            began = time.monotonic()
+            connection.execute(statement)
+            return time.monotonic() - began
+
+        fleet.faults.set_wan(dict.fromkeys(SMALL_WAN, 60_000))
+        until(lambda: all(seconds_of(direct, b"INSERT INTO t VALUES (1)") >= 0.06 for _ in range(5)))
+        until(lambda: all(seconds_of(relayed, b"") >= 0.06 for _ in range(5)))
+        fleet.faults.set_wan(SMALL_WAN)
+    fleet.faults.partition([2])
+    until(lambda: f"host {fleet.name(2)} is silent" in fleet.status().problems)
+    fleet.faults.heal()
+    fleet.settle()
 
 
 def test_the_command_line_reaches_every_region(fleet: Fleet) -> None:

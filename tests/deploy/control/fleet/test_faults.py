@@ -197,13 +197,16 @@ def test_a_sleeping_cluster_delivers_its_webhook_without_the_host_in_charge(tmp_
 
 
 def test_a_fleet_on_one_machine(tmp_path: Path) -> None:
-    flags = ("--regions", f"{EAST},{OHIO},{WEST}")
+    flags = ("--regions", f"{EAST},{OHIO},{WEST}", "--wan", "20ms+30ms~2ms,4ms,4ms")
     with Service(tmp_path, *flags) as service:
         ohio = service.client(region_name=OHIO)
         cluster = ohio.create_cluster()
         token = ohio.generate_db_connect_admin_auth_token(cluster["endpoint"])
         with service.connect(cluster, token) as connection:
             connection.execute("CREATE TABLE t AS SELECT 1")
+            began = time.monotonic()
+            connection.execute("SELECT 1")
+            assert time.monotonic() - began >= 0.05  # the first host relays it to the other region
     assert "belongs to a fleet" in boreal("serve", "--data", service.directory, status=1)
     assert "earlier --regions" in boreal("serve", "--data", service.directory, "--regions", EAST, status=1)
     with Service(tmp_path, *flags) as service, service.connect(cluster, token) as connection:

@@ -44,6 +44,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.view import StorageView
 from tests.server import Server
+from tests.wan import make_regions
 
 pytestmark = [pytest.mark.release, pytest.mark.xdist_group("backup by range"), pytest.mark.timeout(1200)]
 
@@ -119,9 +120,7 @@ def has_two_replicas(member: Path) -> bool:
 @pytest.fixture(scope="module")
 def lost(tmp_path_factory: pytest.TempPathFactory) -> Lost:
     directory = tmp_path_factory.mktemp("lost")
-    cluster = LocalCluster.make(
-        directory / "cluster", gateways=1, storage_nodes=1, settings={**SETTINGS, "cluster": "shop"}
-    )
+    cluster = make_regions(directory / "cluster", gateways=1, storage_nodes=1, settings={**SETTINGS, "cluster": "shop"})
     member, backup, key = cluster.data("n1"), directory / "backup", directory / "key"
     public = make_key(key)
     stopped = threading.Event()
@@ -187,7 +186,7 @@ def test_restore_into_a_single_node(lost: Lost, tmp_path: Path) -> None:
 
 
 def test_restore_into_a_classic_cluster_whose_quorum_needs_the_witness(lost: Lost, tmp_path: Path) -> None:
-    cluster = LocalCluster.make(tmp_path)
+    cluster = make_regions(tmp_path)
     restore_cluster(lost, cluster)
     try:
         for name in ("n1", "n3"):
@@ -221,7 +220,7 @@ def flip_a_row(directory: Path) -> Path:
 
 
 def test_restore_into_storage_nodes_and_repair_a_flipped_row(lost: Lost, tmp_path: Path) -> None:
-    cluster = LocalCluster.make(tmp_path, gateways=1, storage_nodes=1)
+    cluster = make_regions(tmp_path, gateways=1, storage_nodes=1)
     restore_cluster(lost, cluster, ("s1", "s2"))
     counts = [len(verify_storage_node(cluster.data(name)).passed) for name in ("s1", "s2")]
     assert min(counts) > 0

@@ -27,10 +27,10 @@ from deploy.server.backup.planning import RestorePoint
 from deploy.server.backup.prune import read_backup, spans
 from deploy.server.backup.restore import restore
 from deploy.server.backup.target import DirectoryTarget, OtherHistory
-from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.log.timelines import Timelines, TooManyTimelines
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import Server
+from tests.wan import make_regions
 
 pytestmark = pytest.mark.xdist_group("timelines")
 Connection = psycopg.Connection[Any]
@@ -226,7 +226,7 @@ def test_repeated_restores(original: Original, copy: Server, tmp_path: Path) -> 
 def test_all_members_of_a_restored_cluster_have_the_same_lsns(
     original: Original, tmp_path: Path, is_recent: bool
 ) -> None:
-    cluster = LocalCluster.make(tmp_path / "cluster")
+    cluster = make_regions(tmp_path / "cluster")
     names = [node.name for node in cluster.nodes]
     try:
         for name in names:

@@ -9,12 +9,12 @@ import pytest
 
 from deploy.server.config import ConfigError, load
 from deploy.server.node.recovery import recover_member
-from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.log.raft_log import RaftLog
 from tests.deploy.server.backup.test_branch import run
 from tests.deploy.server.keys.places import boreal
 from tests.server import Server, free_port
 from tests.tiers import needs_full_node
+from tests.wan import make_regions
 
 pytestmark = [pytest.mark.long, needs_full_node("it starts its own members")]
 
@@ -55,7 +55,7 @@ def test_a_survivor_keeps_what_only_its_raft_log_has(tmp_path: Path, monkeypatch
 @pytest.mark.release
 @pytest.mark.timeout(600)
 def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
-    cluster, names = LocalCluster.make(tmp_path / "cluster"), ["n1", "n2", "n3"]
+    cluster, names = make_regions(tmp_path / "cluster"), ["n1", "n2", "n3"]
     try:
         for name in names:
             cluster.start(name)

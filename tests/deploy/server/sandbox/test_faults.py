@@ -17,7 +17,17 @@ from pathlib import Path
 import pytest
 
 from deploy.server.sandbox import faults as module
-from deploy.server.sandbox.faults import Faults, FaultSettings, FaultyNetwork, SkewedClock, read_faults, write_faults
+from deploy.server.sandbox.faults import (
+    Delay,
+    Faults,
+    FaultSettings,
+    FaultyNetwork,
+    SkewedClock,
+    delay_between,
+    read_faults,
+    write_delays,
+    write_faults,
+)
 from journal.configuration import Peer
 from journal.runtime.host import SystemNetwork
 
@@ -85,6 +95,34 @@ def test_delays_begin_and_end_while_a_connection_lives(tmp_path: Path) -> None:
             file.unlink()
             await asyncio.sleep(3 * module.POLL_SECONDS)
             assert await round_trip_ms(streams) < 40
+
+    run(test())
+
+
+def test_each_direction_has_its_own_delay_and_jitter(tmp_path: Path) -> None:
+    write_delays(file := tmp_path / "faults.json", {"b": delay_between({(0, 1): Delay(30_000, 50_000, 2000)}, 1, 0)})
+    faults = Faults(file, [])
+    for is_return, least in ((False, 0.05), (True, 0.03)):
+        drawn = [faults.delay_seconds("b", is_return=is_return) for _ in range(200)]
+        assert least <= min(drawn) < least + 0.001 < max(drawn) <= least + 0.002
+
+
+def test_close_follows_the_data_in_flight(tmp_path: Path) -> None:
+    async def test() -> None:
+        received = asyncio.Queue[bytes]()
+
+        async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            received.put_nowait(await reader.read())
+            writer.close()
+
+        server = await SystemNetwork().listen(handle, "127.0.0.1", 0, None)
+        port = server.sockets[0].getsockname()[1]
+        write_faults(file := tmp_path / "faults.json", FaultSettings(delays_ms={"b": 10}, added_ports={"b": port}))
+        reader, writer = await FaultyNetwork(SystemNetwork(), Faults(file, [])).connect("127.0.0.1", port, None)
+        writer.write(b"COMMIT")
+        writer.close()
+        assert (await reader.read(), await received.get()) == (b"", b"COMMIT")
+        server.close()
 
     run(test())
 
