@@ -10,7 +10,13 @@ from deploy.tools.cli.main import main
 from tests.tiny_thresholds import replace_constants
 
 TIMEOUTS = {
-    "frontend.services.region": {"ANSWER_SECONDS_MAX": 3600.0, "MISSED_SECONDS": 3600.0, "PROBES_MAX": 10**6},
+    "frontend.services.region": {
+        "ANSWER_SECONDS_MAX": 3600.0,
+        "MISSED_SECONDS": 3600.0,
+        "PROBES_MAX": 10**6,
+        "DISTANT_PROBES_MAX": 10**6,
+    },
+    "frontend.services.locks.cluster_manager": {"REPORT_SECONDS_MAX": 3600.0},
     "journal.channel": {"SILENT_SECONDS": 3600.0},
 }
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 
 from loadtest.target import free_port
 from tests.server import ScaleOut, Server
@@ -68,6 +69,17 @@ def manager_first(nodes: list[Server]) -> list[Server]:
         if all(view == (names, manager) for view in views):
             return sorted(nodes, key=lambda node: node.settings["node_name"] != manager)
         assert time.monotonic() < deadline, f"the region has not formed: {views}"
+        time.sleep(0.05)
+
+
+def cluster_manager(logs: Mapping[str, Path]) -> str:
+    """Wait until the logs of these nodes agree that one of them manages the locks between regions; return its name."""
+    deadline = time.monotonic() + FORMED_SECONDS_MAX
+    while True:
+        found = {"".join(re.findall(r"(\S+) now manages the locks b", log.read_text())[-1:]) for log in logs.values()}
+        if len(found) == 1 and found <= logs.keys():
+            return found.pop()
+        assert time.monotonic() < deadline, f"the nodes disagree: {found}"
         time.sleep(0.05)
 
 

@@ -145,6 +145,11 @@ def gateways_in(view: StorageView, region: str) -> dict[str, Peer]:
     return {row.name: row.peer for row in live_gateways(view) if row.region == region and row.peer is not None}
 
 
+def gateways_outside(view: StorageView, region: str) -> dict[str, Peer]:
+    """Return the addresses of the `live_gateways` of all other regions, by name."""
+    return {row.name: row.peer for row in live_gateways(view) if row.region != region and row.peer is not None}
+
+
 def gateway_formats(view: StorageView) -> dict[str, int]:
     """Return the `LeaseRow.record_format` of all stateless gateways that hold a lease, by name."""
     return {row.name: row.record_format for _, row, _ in sorted(_held(view), key=lambda each: each[2])}

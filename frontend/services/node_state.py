@@ -23,6 +23,7 @@ from frontend.services.database_usage import DatabaseUsage
 from frontend.services.jobs.index_builds import IndexBuilds
 from frontend.services.locks.advisory_locks import AdvisoryLocks
 from frontend.services.locks.cluster_locks import ClusterAdvisoryLocks
+from frontend.services.locks.cluster_manager import ClusterManager
 from frontend.services.locks.region_locks import RegionLocks
 from frontend.services.notifications import Notifications
 from frontend.services.plans.plan_cache import PLAN_BYTES_MAX
@@ -116,6 +117,7 @@ class Services:
         self.temporary = TemporaryStore(view.store, options.temporary_bytes_max)
         self.row_locks = LockTable()
         self.region_locks = RegionLocks(self.region, self.row_locks, view, monotonic, backend.hurry)
+        self.cluster_manager = ClusterManager(self.region, self.region_locks, monotonic)
         self.sessions = SessionRegistry(self.region)
         self.committer = Committer(backend)
         self.identifiers = IdentifierAllocator(node_id)

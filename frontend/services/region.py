@@ -17,6 +17,9 @@ was cut off or was not ready therefore does not take the role back. There is no 
 may both have the role, so nothing that must be correct can depend on it. A single node's main process always has the
 role, also while it stalls: its local gateways can commit nothing without it, and a change would only lose their row
 locks.
+
+**Other regions.** Their SQL nodes have `distant_links`, which serve only the locks between regions. The cluster's lock
+manager is chosen among all nodes like a coordinator, except that it can appoint a successor.
 """
 
 from __future__ import annotations
@@ -45,6 +48,8 @@ MISSED_SECONDS = 60.0
 PROBE_SECONDS = 0.2
 PROBES_MAX = 5
 """The link to the coordinator ends when this many probes in a row, one every `PROBE_SECONDS`, are not answered."""
+DISTANT_PROBES_MAX = 10
+"""The same for the link to the cluster's lock manager, and for that node's links to other regions."""
 
 _NEVER_US = 1 << 62
 _RETRY_SECONDS = 0.05
@@ -59,16 +64,19 @@ class _State(msgspec.Struct, array_like=True):
         started_us: Distinguishes the processes that have had this name.
         since_us: Since when it has been in service, in microseconds since the Unix epoch.
         linked: The addresses of the nodes to which it has links, by name. Only in a reply.
+        appointment: The number of its last appointment as the cluster's lock manager, or 0. The highest has the role.
     """
 
     name: str
     started_us: int
     since_us: int
     linked: dict[str, Peer] = {}
+    appointment: int = 0
 
 
 _STATE = Kind[_State, _State]("node state")
 _LEAVE = Kind[_State, None]("leave region")
+_APPOINT = Kind[int, None]("appoint lock manager")
 
 
 class Region:
@@ -82,11 +90,19 @@ class Region:
         monotonic: A monotonic clock, in seconds.
         wall_us: The wall clock, in microseconds since the Unix epoch.
         since_us: When this node entered service, if not now.
+        distant_roster: The same as `roster` for all other regions.
 
     Attributes:
         label: The name of the region.
         links: The channels to the other live nodes, by name.
         coordinator: The link to the region's coordinator, or None if this node has that role.
+        distant_links: The channels to the live nodes of other regions, by name.
+        sought: The nodes of other regions to which `join` is still connecting.
+        has_distant_nodes: Whether another region has had a SQL node since this node started.
+        cluster_manager: The link to the cluster's lock manager, or None if this node has that role.
+        manager_name: The name of that node, if this one `has_distant_nodes`.
+        manages_all_locks: Whether this node is the coordinator of the only region.
+        on_change: Called when links or roles may have changed, if the node `has_distant_nodes`.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
         siblings, main: If this is one of a node's several `processes`, the names of the others, and that of
             the main process unless it is this one. Otherwise both are empty.
@@ -102,33 +118,46 @@ class Region:
         monotonic: Callable[[], float] = time.monotonic,
         wall_us: Callable[[], int] = lambda: time.time_ns() // 1000,
         since_us: int = 0,
+        distant_roster: Callable[[], Mapping[str, Peer]] = dict,
     ) -> None:
         self.name = name
         self.label = "" if endpoint is None else endpoint.region
         self.wall_us = wall_us
         self.links: dict[str, Channel] = {}
         self.coordinator: Channel | None = None
+        self.distant_links: dict[str, Channel] = {}
+        self.sought: set[str] = set()
+        self.has_distant_nodes, self.manages_all_locks = False, True
+        self.cluster_manager: Channel | None = None
+        self.on_change: Callable[[], None] = lambda: None
         self.lost_at: dict[str, float] = {}
         self.siblings: Set[str] = frozenset()
         self.main = self.fixed_coordinator = ""
         self.is_sibling: Callable[[int], bool] = lambda node_id: False
         self._endpoint = endpoint
         self._roster = roster
+        self._distant_roster = distant_roster
         self._monotonic = monotonic
         self._own = _State(name, wall_us(), since_us or wall_us())
-        self._states: dict[str, _State] = {}  # of the nodes in `links`
+        self._states: dict[str, _State] = {}  # of the nodes in `links` and `distant_links`
         self._connecting: dict[str, asyncio.Task[_State | None]] = {}
         self._coordinator_name = name
+        self.manager_name = ""
         self._quorum_at = monotonic()
         self._has_left = False
         self._probe_timer: asyncio.TimerHandle | None = None
         self.serve(_STATE, self._on_state)
         self.serve(_LEAVE, self._on_leave)
+        self.serve(_APPOINT, self._on_appointment)
 
     @property
     def is_alone(self) -> bool:
         """Check whether no other node is live or was recently lost."""
         return not self.links and not self.lost_at
+
+    @property
+    def _all_links(self) -> dict[str, Channel]:
+        return self.links | self.distant_links
 
     # ── requests ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -154,11 +183,11 @@ class Region:
         Args:
             seconds_max: Leave out the nodes that have not replied after this time.
             is_final: Checks whether a reply makes the remaining ones unnecessary.
-            among: Ask only the nodes with these names.
+            among: Ask only the nodes with these names, which may be in any region.
         """
         replies: dict[str, Result] = {}
         awaited: dict[Channel, int] = {}
-        links = {name: link for name, link in self.links.items() if among is None or name in among}
+        links = self.links if among is None else {name: link for name, link in self._all_links.items() if name in among}
         if not links:
             done(replies)
             return
@@ -181,14 +210,25 @@ class Region:
         for name, link in links.items():
             awaited[link] = link.request(kind, body, partial(replied, name, link))
 
+    def appoint_manager(self, name: str) -> None:
+        """Pass the role of the cluster's lock manager on, if this node has it and the other is in another region."""
+        if self.cluster_manager is None and name in self.distant_links:
+            self.distant_links[name].send(_APPOINT, self._own.appointment + 1)
+
+    def _on_appointment(self, channel: Channel, number: int, reply: Reply) -> None:
+        self._own.appointment = number
+        self._announce()
+
     # ── called by the owner ────────────────────────────────────────────────────────────────────────────────────────
 
-    async def join(self, others: Mapping[str, Peer] | None = None) -> None:
-        """Connect to the nodes of the roster and to `others`, so that the coordinator is known.
+    async def join(self, others: Mapping[str, Peer] | None = None, distant: Mapping[str, Peer] | None = None) -> None:
+        """Connect to the nodes of the rosters, `others` and the `distant` ones, so that the coordinator is known.
 
         The first node that answers says which are alive. The others are not waited for, and none for longer than
-        `JOIN_SECONDS_MAX`.
+        `JOIN_SECONDS_MAX`. Only the locks between regions wait for the nodes of other regions.
         """
+        self.sought = self._connect_distant(distant or {})
+        self._choose_coordinator()
         deadline = self._monotonic() + JOIN_SECONDS_MAX
         awaited = self._connect({**(others or {}), **self._roster()})
         has_answer = False
@@ -213,9 +253,13 @@ class Region:
         if has_quorum:
             self._quorum_at = now
         self.lost_at = {name: at for name, at in self.lost_at.items() if now - at < MISSED_SECONDS}
-        for link in self.links.values():
-            link.send(_STATE, self._own)
         self._connect(self._roster())
+        self._connect_distant({})
+        self._announce()
+
+    def _announce(self) -> None:
+        for link in self._all_links.values():
+            link.send(_STATE, self._own)
         self._choose_coordinator()
 
     def leave(self) -> None:
@@ -223,18 +267,26 @@ class Region:
         self._has_left = True
         for task in self._connecting.values():
             task.cancel()
-        for link in self.links.values():
+        for link in self._all_links.values():
             link.send(_LEAVE, self._own)
             link.flush()
-        self.links, self._states, self.coordinator = {}, {}, None
+        self.links, self.distant_links, self._states = {}, {}, {}
+        self._choose_coordinator()
 
     # ── links ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _connect_distant(self, others: Mapping[str, Peer]) -> set[str]:
+        """Start connecting to the nodes of other regions that have no link, and return their names."""
+        peers = {**others, **self._distant_roster()}
+        self.has_distant_nodes |= bool(peers)
+        self._connect(peers)
+        return self._connecting.keys() & peers.keys()
 
     def _connect(self, peers: Mapping[str, Peer]) -> list[asyncio.Task[_State | None]]:
         """Start connecting to those of these nodes that have no link, and return the attempts."""
         if self._endpoint is None or not self._endpoint.region or self._has_left:
             return []
-        names = [name for name in peers if name != self.name and name not in self.links]
+        names = [name for name in peers if name != self.name and name not in self._states]
         for name in names:
             if name not in self._connecting:
                 self._connecting[name] = asyncio.get_running_loop().create_task(self._greet(name, peers[name]))
@@ -259,56 +311,83 @@ class Region:
             del self._connecting[name]
             if channel is not None and state is None:
                 channel.close()
+            if name in self.sought:
+                self.sought.remove(name)
+                self._choose_coordinator()
         return state
 
     def _on_state(self, channel: Channel, state: _State, reply: Reply) -> None:
-        is_new = self.links.get(state.name) is not channel
+        is_new = self.links.get(state.name) is not channel and channel.region == self.label
         self._note(channel, state)
         linked = {name: peer for name, peer in self._roster().items() if name in self.links} if is_new else {}
         reply(msgspec.structs.replace(self._own, linked=linked))
 
     def _note(self, channel: Channel, state: _State) -> None:
         """Record a node's state, and make `channel` the link to it unless there is one."""
-        assert self._endpoint is not None
-        name = state.name
-        if self._has_left or channel.region != self._endpoint.region or name == self.name:
+        name, is_distant = state.name, channel.region != self.label
+        links, others = (self.distant_links, self.links) if is_distant else (self.links, self.distant_links)
+        if self._has_left or name == self.name or name in others:
             channel.close()  # or the roster had an address that now belongs to another node
             return
-        if name in self.links and self._states[name].started_us != state.started_us:
-            self.links[name].close()
-            self._end_link(name, self.links[name])
-        if name not in self.links and not channel.is_closed:
-            self.links[name], channel.may_be_silent = channel, name == self.fixed_coordinator
+        if name in links and self._states[name].started_us != state.started_us:
+            links[name].close()
+            self._end_link(name, links[name])
+        if name not in links and not channel.is_closed:
+            links[name], channel.may_be_silent = channel, name == self.fixed_coordinator
             channel.on_closed.append(partial(self._end_link, name))
             self.lost_at.pop(name, None)
-            logger.info("%s serves SQL in this region", name)
-        if name in self.links:
+            self.has_distant_nodes |= is_distant
+            if is_distant:
+                logger.info("linked to %s in region %s", name, channel.region)
+            else:
+                logger.info("%s serves SQL in this region", name)
+        if name in links:
             self._states[name] = state
             self._choose_coordinator()
 
     def _on_leave(self, channel: Channel, state: _State, reply: Reply) -> None:
-        if (link := self.links.get(state.name)) is not None:
+        if (link := self._all_links.get(state.name)) is not None:
             self._end_link(state.name, link)
         self.lost_at.pop(state.name, None)
 
     def _end_link(self, name: str, link: Channel) -> None:
-        if self.links.get(name) is link:
+        if self.distant_links.get(name) is link:
+            del self.distant_links[name], self._states[name]
+            logger.info("lost the link to %s in region %s", name, link.region)
+            self._choose_coordinator()
+        elif self.links.get(name) is link:
             del self.links[name], self._states[name]
             logger.info("lost contact with %s, which served SQL in this region", name)
             self.lost_at[name] = self._monotonic()
             self._choose_coordinator()
 
     def _choose_coordinator(self) -> None:
-        states = self._own, *self._states.values()
+        states = self._own, *map(self._states.__getitem__, self.links)
         name = min([(state.name != self.fixed_coordinator, state.since_us, state.name) for state in states])[2]
         if name != self._coordinator_name and not self._has_left:
             logger.info("%s now manages the row locks of this region", name)
         self._coordinator_name, self.coordinator = name, self.links.get(name)
+        self.manages_all_locks = self.coordinator is None and not self.has_distant_nodes
+        if self.has_distant_nodes:
+            self._choose_manager()
         if self._probe_timer is None:
             self._probe()
 
+    def _choose_manager(self) -> None:
+        states = self._own, *self._states.values()
+        name = min([(each.since_us == _NEVER_US, -each.appointment, each.since_us, each.name) for each in states])[3]
+        if name != self.manager_name and not self._has_left:
+            logger.info("%s now manages the locks between regions", name)
+        self.manager_name, self.cluster_manager = name, self.links.get(name) or self.distant_links.get(name)
+        self.on_change()
+
     def _probe(self) -> None:
         self._probe_timer = None
+        watched = self.distant_links.values() if self.cluster_manager is None else [self.cluster_manager]
+        limits = dict.fromkeys(watched, DISTANT_PROBES_MAX)
         if self.coordinator is not None and not self.coordinator.may_be_silent:
-            self.coordinator.probe(PROBES_MAX)
+            limits[self.coordinator] = PROBES_MAX
+        for link, unanswered_max in limits.items():
+            link.probe(unanswered_max)
+        if limits:
             self._probe_timer = asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe)

@@ -308,6 +308,7 @@ def _budget(value: str, definition: Definition) -> str:
 
 
 ANALYTICS = "boreal.analytics"
+CROSS_REGION_LOCKS = "boreal.cross_region_locks"
 COMMIT_FAILURE_SHARE = "boreal.commit_failure_share"
 
 
@@ -459,6 +460,9 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition(COMMIT_FAILURE_SHARE, "0", _share, (
         "For testing retry code: the share, from 0 to 1, of writing transactions that fail at COMMIT with 40001."
     )),
+    Definition(CROSS_REGION_LOCKS, "auto", _choice, (
+        "Whether READ COMMITTED writes lock their rows in all regions: in tables that have shown a need, or always."
+    ), values=("auto", "always")),
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
     )),

@@ -4,9 +4,10 @@
     relation OID ────────────────┤─ shares  transactions that lock it FOR [KEY] SHARE, or that write to the relation
                                  └─ queues  transactions that wait for it, in order of arrival
 
-These locks only keep transactions in the same region from failing with conflicts; correctness never depends on them.
+These locks only keep transactions from failing with conflicts; correctness never depends on them.
 The journal adjudicates every transaction at COMMIT regardless. Locks are kept in memory and are lost when the node
-stops. In a region with several SQL nodes, one node's table serves them all (`frontend.transaction.remote_locks`).
+stops. In a region with several SQL nodes, one node's table serves them all (`frontend.transaction.remote_locks`). A
+further table serves the regions of a cluster (`frontend.transaction.cross_region_locks`).
 
 **Strengths** 1 to 4 are PostgreSQL's four row lock modes. Two locks conflict if their strengths add up to 5 or more. A
 holder's strength is derived from its writes and row locks, so there is no second record to keep consistent.
@@ -44,6 +45,9 @@ LOOK only waits for the key's current writer to finish, to learn if the key exis
 """
 
 EXCLUDING_SUM = 5
+
+CLAUSE, SKIPS = 512, 1024
+"""Flags that a locking clause, and its SKIP LOCKED, add to a strength for a table that `spans_regions`."""
 
 _WRITE_LOCK_STRENGTHS: dict[int, int] = {
     WriteKind.INSERT: UPDATE,
@@ -157,7 +161,8 @@ class LockTable:
     """The row and relation locks of one node, or of a region if the node is its lock manager.
 
     Attributes:
-        is_remote: Whether this is a `RemoteLocks`, in which a lock is certain only after `confirm`.
+        is_remote: Whether a lock is certain only after `confirm`, as in a `RemoteLocks`.
+        spans_regions: Whether this is a `CrossRegionLocks`.
         is_partial: Whether other transactions may have row locks that are not in `held` and `shares`. Code that reads
             those must then call `take` or `probe` first.
         leased_rows: The storage IDs whose row locks another node grants (`frontend.transaction.lock_leases`).
@@ -179,6 +184,8 @@ class LockTable:
         "ask_node", "deadlocks", "ended", "held", "is_partial", "is_remote", "leased_rows", "queues", "recall",
         "round_trips_count", "shares", "table_modes", "waits_count",
     )  # fmt: skip
+
+    spans_regions = False
 
     def __init__(self) -> None:
         self.held: dict[LockKey, LockOwner] = {}
@@ -295,6 +302,19 @@ class LockTable:
     def confirming(self, transaction: LockOwner, wake: Callable[[], object]) -> Generator[None, None, None]:
         """Do what `confirm` does without a task: yield whenever the caller must wait until `wake` is called."""
         yield from ()
+
+    @property
+    def has_leases(self) -> bool:
+        """Check whether this table `is_remote`, but may confirm locks without a message."""
+        return False
+
+    def confirm_by_lease(self, transaction: LockOwner) -> bool:
+        """Do what `confirm` does if that needs no message. Otherwise return False."""
+        return True
+
+    def for_new_keys(self, keys: Iterable[bytes]) -> LockTable:
+        """Return the table in which `lock_new_keys` locks these keys."""
+        return self
 
     def taken_since(self, start: int, transaction: LockOwner, batch_size: int) -> Iterator[list[tuple[LockKey, int]]]:
         """Yield batches of (key, strength) for the locks after the first `start` that the transaction still holds."""
@@ -484,6 +504,22 @@ class LockTable:
         if key in self.queues:
             self._advance(key)
 
+    def replace(self, key: LockKey, transaction: LockOwner, strengths: list[int]) -> None:
+        """Replace a transaction's locks on `key`, ahead of all waiters. Omit those that conflict with a holder."""
+        if self.held.get(key) is transaction:
+            del self.held[key]
+        if (sharers := self.shares.get(key)) is not None and sharers.pop(transaction, 0) and not sharers:
+            del self.shares[key]
+        if isinstance(key, int):
+            for listed in [~(key * 16 + mode) for mode in self.modes_of(key, transaction)]:
+                transaction.locked_keys.remove(listed)
+                self._release_mode(listed, transaction)
+        for strength in sorted(strengths, key=UPDATE.__eq__):
+            if not self.blockers(key, transaction, strength):
+                self._give(key, transaction, strength)
+        if key in self.queues:
+            self._advance(key)
+
     def grant_after_downgrade(self, transaction: LockOwner) -> None:
         """Grant locks to waiters that no longer conflict after `transaction` has made or undone some writes.
 
@@ -549,6 +585,7 @@ def keys_needing_locks(entries: Mapping[bytes, tuple[bytes, int]]) -> Iterable[b
 def lock_new_keys(lock_manager: LockTable, transaction: LockOwner, entries: dict[bytes, tuple[bytes, int]]) -> None:
     """Lock a batch of new keys. Beyond `LOCKS_MAX` writes, only check that no other transaction has locked them."""
     keys = keys_needing_locks(entries)
+    lock_manager = lock_manager.for_new_keys(keys)
     while (leased := lock_manager.leased_rows) and (key := next((one for one in keys if one.startswith(leased)), b"")):
         lock_manager.probe(key, transaction, UPDATE)
     if lock_manager.is_remote:

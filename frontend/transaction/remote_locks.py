@@ -189,7 +189,7 @@ class RemoteLocks(LockTable):
 
     def take(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
         """Record a request for `confirm`, and return True."""
-        if not _is_private(key):
+        if not is_private(key):
             self._pending[key, strength] = None
         return True
 
@@ -199,7 +199,7 @@ class RemoteLocks(LockTable):
 
     def probe(self, key: LockKey, transaction: LockOwner, strength: int, *, if_written: bool = False) -> None:
         """Record a check for `confirm`. In a statement with `LOCKS_MAX` requests, further checks are left to COMMIT."""
-        if len(self._pending) < LOCKS_MAX and not _is_private(key):
+        if len(self._pending) < LOCKS_MAX and not is_private(key):
             self._pending[key, strength | PROBE | (WRITTEN if if_written else 0)] = None
 
     def take_nowait(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
@@ -221,7 +221,7 @@ class RemoteLocks(LockTable):
         return bool(transaction.locked_keys) and not self._ask_now(0, transaction, PROBE | AWAITED)
 
     def _ask_now(self, key: LockKey, transaction: LockOwner, request: int) -> bool:
-        if _is_private(key):
+        if is_private(key):
             return True
         tasks = self._requester.tasks
         if tasks is None or not tasks.is_running_here:
@@ -504,13 +504,24 @@ class RemoteLocks(LockTable):
             self._send_release(len(transaction.locked_keys), 0, [(key, LOOK)])
 
 
+def try_request(table: LockTable, key: LockKey, owner: LockOwner, request: int) -> bool:
+    """Make a request with flags in a table of this node, without waiting. Return False if it is refused."""
+    strength = request & STRENGTH_MASK
+    if request & AWAITED:
+        return not table.is_awaited(owner)
+    if not request & PROBE:
+        return table.take(key, owner, strength)
+    table.probe(key, owner, strength)
+    return not any(not request & WRITTEN or key in holder.writes for holder in table.blockers(key, owner, strength))
+
+
 def merged_mode(mode: int, request: int) -> int:
     """Return the strength and WRITTEN flag of an exclusive lock after a further request for its key was granted."""
     written = mode if request & QUEUES else request  # a waiting statement has been undone
     return max(mode & STRENGTH_MASK, request & STRENGTH_MASK) | written & WRITTEN
 
 
-def _is_private(key: LockKey) -> bool:
+def is_private(key: LockKey) -> bool:
     """Check whether the key belongs to a temporary object, whose identifiers other nodes use too."""
     return key >= TEMPORARY_KEYS if isinstance(key, bytes) else is_temporary(key)
 

@@ -335,7 +335,7 @@ class Transaction(Reader):
                 self.lock_manager.require(key, self, STRENGTH_OF_LOCK[strength])
         self.buffer.lock(key, strength)
 
-    def lock_row(self, key: bytes, strength: int, wait: str, relation: str) -> bool:
+    def lock_row(self, key: bytes, strength: int, wait: str, relation: str, is_clause: bool = True) -> bool:
         """Lock a row for a locking clause such as SELECT … FOR UPDATE. Return False if SKIP LOCKED skips the row.
 
         Args:
@@ -343,20 +343,23 @@ class Transaction(Reader):
             wait: "block", "nowait", or "skip locked". The last two also apply to optimistic transactions, which
                 otherwise ignore row locks until COMMIT.
             relation: The table name, for the error message.
+            is_clause: False if the lock only precedes a write, so that it need not reach other regions.
 
         Raises:
             LockConflict: Another transaction holds a conflicting lock, and `wait` is "block".
             SqlError: 55P03 in the same situation with NOWAIT.
         """
-        lock_manager = self.lock_manager
+        lock_manager, request = self.lock_manager, strength
+        if is_clause and lock_manager is not None and lock_manager.spans_regions:
+            request |= locking.CLAUSE | (locking.SKIPS if wait == "skip locked" else 0)
         may_wait = wait != "block" and lock_manager is not None and lock_manager.is_partial
         if wait == "block":
             if self.takes_locks:
                 assert lock_manager is not None
-                lock_manager.require(key, self, strength)
+                lock_manager.require(key, self, request)
         elif wait == "skip locked" and self.store.changed((key,), self.snapshot, NEWEST):
             return False  # The previous lock holder has just committed a change to the row.
-        elif lock_manager is not None and not lock_manager.take_nowait(key, self, strength):
+        elif lock_manager is not None and not lock_manager.take_nowait(key, self, request):
             if wait == "nowait":
                 raise SqlError("55P03", f'could not obtain lock on row in relation "{relation}"')
             return False

@@ -50,6 +50,12 @@ class GatewayServices:
             peers.append(own.peer)
         return {peer.name: peer for peer in peers}
 
+    def distant_sql_members(self) -> dict[str, Peer]:
+        """Return the `sql_members` of all regions other than this member's."""
+        transport = self._replica.transport
+        serving = [peer for peer in transport.peers if transport.has_gateway_at(peer.name)]
+        return {peer.name: peer for peer in serving if transport.region_of(peer.name) != transport.region}
+
     def granting_leader(self) -> Peer | None:
         """Return the leader if it is another member that may grant the job lease, otherwise None."""
         return next((peer for peer in self._granting() if peer.name == self._replica.leader_name), None)

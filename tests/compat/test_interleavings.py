@@ -167,7 +167,7 @@ class Stage:
             if all(blocked.get(actor.process) for actor in busy):
                 # Make each node apply all commits, and the lock manager handle all that the node has sent to it.
                 for node in self._nodes:
-                    node.execute("BEGIN; LOCK turns.unused IN ROW EXCLUSIVE MODE; ROLLBACK")
+                    node.execute("BEGIN; LOCK turns.unused IN ROW SHARE MODE; ROLLBACK")
                 if blocked == self._blocked():
                     return
 

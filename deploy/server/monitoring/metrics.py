@@ -456,6 +456,12 @@ METRICS: tuple[Metric, ...] = (
         combine=add,
     ),
     counter(
+        "boreal_cross_region_lock_round_trips",
+        "Number of times a transaction has asked the cluster's lock manager in another region, and awaited the answer.",
+        _served(lambda services: services.cluster_manager.leases.round_trips_count),
+        combine=add,
+    ),
+    counter(
         "boreal_deadlocks",
         "Deadlocks detected. In each, one statement failed with `40P01`.",
         _served(lambda services: services.row_locks.deadlocks.total()),

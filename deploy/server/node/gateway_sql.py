@@ -16,7 +16,7 @@ from deploy.server.node.local_gateway_tables import one_range
 from deploy.server.node.sql_part import SqlPart
 from deploy.server.node.strong_reads import LocalGatewayReads, RemoteReads
 from frontend.services.backend import Backend
-from frontend.services.node_leases import NodeLease, gateways_in
+from frontend.services.node_leases import NodeLease, gateways_in, gateways_outside
 from frontend.services.region import Region
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
@@ -84,6 +84,7 @@ class GatewaySql(SqlPart):
         config, client, view, lease = part.config, part.client, part.view, part.lease
         self._part = part
         clock, roster = client.environment.clock, partial(gateways_in, view, config.node.region)
+        distant = partial(gateways_outside, view, config.node.region)
         reads, local_gateway = RemoteReads(client), part.context.local_gateway
         if local_gateway is not None and local_gateway.socket_directory is not None and ENABLED.shared_position:
             reads = LocalGatewayReads(client, view, SharedMemory(local_gateway.shared_file).position)
@@ -97,7 +98,7 @@ class GatewaySql(SqlPart):
             node_id=lease.number,
             reads=reads,
             stream=JournalTailer(part.log, view),
-            region=Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us),
+            region=Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us, distant),
             hurry=partial(client.barrier, lambda _: None),
             is_multi_region=client.is_multi_region,
             member_formats=client.member_formats,
@@ -144,9 +145,12 @@ class GatewaySql(SqlPart):
     async def _join_region(self) -> None:
         """Find the region's lock manager, and wait up to `join_seconds` for the storage nodes."""
         members: dict[str, Peer] = {}
+        distant: dict[str, Peer] = {}
         with contextlib.suppress(ConnectionError):  # those members also connect to this gateway
             members = await self._part.client.call(SQL_MEMBERS, self.config.node.region)
-        await asyncio.gather(self.services.region.join(members), self._find_storage())
+            for region in {region for _, region in self._part.client.status.members} - {"", self.config.node.region}:
+                distant |= await self._part.client.call(SQL_MEMBERS, region)
+        await asyncio.gather(self.services.region.join(members, distant), self._find_storage())
 
     async def _find_storage(self) -> None:
         router, deadline = self._part.remote.router, time.monotonic() + self.config.consensus.join_seconds

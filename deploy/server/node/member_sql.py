@@ -10,7 +10,7 @@ from deploy.server.node.member import Member
 from deploy.server.node.sql_part import SqlPart
 from frontend.evaluation.strong_reads import LocalReads
 from frontend.services.backend import Backend
-from frontend.services.node_leases import gateways_in
+from frontend.services.node_leases import gateways_in, gateways_outside
 from frontend.services.region import Region
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
@@ -41,7 +41,9 @@ class MemberSql(SqlPart):
             node_id=config.node.node_id,
             reads=member.reads or LocalReads(),
             stream=JournalTailer(replica.events, view, replica.applier.mark_active),
-            region=Region(config.node.name, member.endpoint, self._roster, clock.monotonic, clock.wall_us),
+            region=Region(
+                config.node.name, member.endpoint, self._roster, clock.monotonic, clock.wall_us, 0, self._distant_roster
+            ),
             hurry=partial(replica.reads.barrier, lambda _: None),
             is_multi_region=replica.transport.is_multi_region if config.node.members else lambda: False,
             member_formats=replica.transport.member_formats if config.node.members else dict,
@@ -64,6 +66,11 @@ class MemberSql(SqlPart):
             return {}
         region = self.config.node.region
         return gateways_in(self.services.view, region) | self._for_gateways.sql_members(region)
+
+    def _distant_roster(self) -> dict[str, Peer]:
+        if self._for_gateways is None:
+            return {}
+        return gateways_outside(self.services.view, self.config.node.region) | self._for_gateways.distant_sql_members()
 
     def _granting_leader(self) -> Peer | None:
         return self._for_gateways.granting_leader() if self._for_gateways is not None else None

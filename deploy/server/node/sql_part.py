@@ -400,6 +400,7 @@ class SqlPart(ABC):
             services.slots.clean_up()
             services.region.maintain(has_quorum=self._journal.has_joined, is_ready=not self.waiting_for)
             services.region_locks.maintain()
+            services.cluster_manager.maintain()
             services.locks.maintain()
             services.index_builds.poll()
             services.usage.poll()

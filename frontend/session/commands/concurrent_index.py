@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 QUEUED_SECONDS = 0.05
 """How long the DDL stays queued for the table lock per attempt. New writers wait behind it for this long."""
 
+QUEUED_ROUND_TRIPS = 6
+"""How many round trips between regions are added to that."""
+
 PAUSE_SECONDS_MAX = 1.0
 POLL_SECONDS_MIN = 0.002
 POLL_SECONDS_MAX = 0.1
@@ -133,15 +136,19 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
         return
     transaction, lock_wait = client.block.current(), client.lock_wait
     row_locks, pause = transaction.lock_manager, QUEUED_SECONDS
+    began = client.connection.loop.time()
     if row_locks is None or not has_writers(transaction, oid):
         return
+    queued_seconds = QUEUED_SECONDS
+    if row_locks.spans_regions:  # That check took a round trip, and so do each writer's COMMIT and the grant.
+        queued_seconds += QUEUED_ROUND_TRIPS * (client.connection.loop.time() - began)
     lock_wait.begin("relation")
     is_granted = False
     try:
         while not is_granted:
             waiter = row_locks.wait(LockConflict(oid, DDL_SHARE), transaction, _nothing)
             try:
-                yield min(lock_wait.pause(), QUEUED_SECONDS)
+                yield min(lock_wait.pause(), queued_seconds)
             finally:
                 is_granted = waiter.is_granted
                 if not is_granted:

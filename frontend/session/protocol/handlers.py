@@ -644,7 +644,7 @@ class Session(Client):
         if portal and portal in self.portals.by_name:
             raise SqlError("42P03", f'cursor "{portal}" already exists')
         if self.block.must_plan_again and isinstance(prepared.node, PLANNABLE):
-            self.block.advance_snapshot()
+            self._advance_for_bind()
         if isinstance(prepared.node, ast.AsOfQuery):
             self._begin_message()
             self.tasks.start(
@@ -659,6 +659,9 @@ class Session(Client):
                 pass  # The check of a parameter's domain must yield or wait.
         open_portal = partial(self._open_portal, prepared, portal, parameter_formats, parameters, result_formats)
         self.tasks.start(self._in_slices(open_portal, prepared))
+
+    def _advance_for_bind(self) -> None:
+        self.block.advance_snapshot()
 
     def _bind_as_of(
         self,

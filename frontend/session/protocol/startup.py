@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.session.commands.audit import note_login
 from frontend.session.protocol.handlers import Session
+from frontend.session.protocol.replay import ReplayingSession
 from frontend.session.protocol.replication import ReplicationSession
 from frontend.session.state import identity
 from frontend.session.state.client import clients_of
@@ -35,7 +36,8 @@ def open_session(services: Services, connection: Connection) -> session_contract
         raise
     if services.sessions.draining:
         raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
-    opened = ReplicationSession if startup.replication else Session
+    may_replay = services.backend.is_multi_region() and not services.options.profile.is_strict
+    opened = ReplicationSession if startup.replication else ReplayingSession if may_replay else Session
     if not identity.has_regional_limit(services, login):
         note_login(startup)
         return opened(connection, services, login)

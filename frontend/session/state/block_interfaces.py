@@ -8,6 +8,7 @@ from typing import Protocol
 from frontend.evaluation.context import Context
 from frontend.session.state.block_state import Event
 from frontend.sql.ddl.draft import CatalogDraft, DraftMark
+from frontend.transaction.cross_region_locks import CrossRegionLocks
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
 from journal.event import Provenance, Verdict
@@ -50,6 +51,7 @@ class Block(Protocol):
 
     session: Owner
     transaction: Transaction | None
+    cross_region_locks: CrossRegionLocks | None
     draft: CatalogDraft | None
     temporary: TemporaryObjects | None
     newest: CurrentCatalog

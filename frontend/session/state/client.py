@@ -64,6 +64,8 @@ class Client:
         "started_us", "state_changed_us", "statements", "tasks", "throttle", "timer", "view", "workers",
     )  # fmt: skip
 
+    runner_class = Runner
+
     def __init__(self, connection: Connection, services: Services, login: LoggedIn) -> None:
         self.connection = connection
         self.services = services
@@ -85,7 +87,7 @@ class Client:
         retry = StatementRetry(services.row_locks, self.lock_wait, self.block, self.tasks, connection)
         self.context.sequences.lock = partial(self.context.sequence_functions.lock_for_use, self.tasks, retry.wait)
         self.throttle = Throttle(services, self.context, partial(clients_of, services))
-        self.runner = Runner(self, self.block, self.context, self.limits, retry, self.throttle)
+        self.runner = self.runner_class(self, self.block, self.context, self.limits, retry, self.throttle)
         self.statements = Statements(services, self.block, self.context)
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others

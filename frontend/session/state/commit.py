@@ -235,6 +235,8 @@ class SessionCommit:
                 *seen, catalog.database_oid, relation, lost, isolation, txid, self._provenance, verdict.winner
             )
             services.committer.conflicts.note(conflict, verdict.key)
+            if block.cross_region_locks is not None and transaction is not None:
+                block.cross_region_locks.note_conflict(verdict.key)
         return verdict_error(verdict, catalog, lost, block.session.context, txid)
 
     def abandon(self) -> None:

@@ -87,7 +87,7 @@ class CurrentStatement:
         block.restore_draft(self._draft_before)
 
     def restart_transaction(self) -> None:
-        """Restart a single-statement transaction after a conflict, keeping its locks.
+        """Restart a single-statement transaction after a conflict. In a single region, it keeps its locks.
 
         The client must not have received any of the statement's results.
         """
@@ -98,6 +98,8 @@ class CurrentStatement:
         self._restore_session()
         self._constraints.pending.clear()
         self._participants.roll_back(None, runs_again=True)
+        if block.cross_region_locks is not None and block.cross_region_locks.has_conflicted:
+            transaction.release_locks(0)  # It now queues with other regions, whose transactions may need these first.
         transaction.restart(self._services.view.snapshot)
         block.reset_snapshot()
 

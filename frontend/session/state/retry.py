@@ -63,7 +63,10 @@ def is_region_conflict(block: TransactionBlock, error: BaseException) -> bool:
 class StatementRetry:
     """Prepares the next attempt of one session's statements."""
 
-    __slots__ = ("_block", "_connection", "_granted_relation", "_lock_wait", "_locks", "_tasks", "_waited_for")
+    __slots__ = (
+        "_block", "_connection", "_granted_relation", "_lock_wait", "_locks", "_previous_attempt", "_tasks",
+        "_waited_for",
+    )  # fmt: skip
 
     def __init__(
         self, locks: LockTable, lock_wait: LockWait, block: TransactionBlock, tasks: TaskRunner, connection: Connection
@@ -75,6 +78,7 @@ class StatementRetry:
         self._connection = connection
         self._waited_for: list[LockKey] = []  # locks that the current statement has waited for
         self._granted_relation = 0  # the relation whose ROW EXCLUSIVE lock the statement's last wait granted, or 0
+        self._previous_attempt = 0.0, 0  # the deadline, which identifies its statement, and its number of locks
 
     def wait_if_blocked(self, error: BaseException, lock_count: int) -> Generator[Signal, None, bool]:
         """Undo an attempt that ended with `error` and wait until it can be retried. Return False if `error` is final.
@@ -152,11 +156,21 @@ class StatementRetry:
             yield from self._undo_and_wait(conflict)
             return True
         self._granted_relation = 0
+        self._recall_if_starving(transaction, deadline)
         yield TICK
         block.statement.undo()
         block.advance_snapshot()
         block.statement.begin()
         return True
+
+    def _recall_if_starving(self, transaction: Transaction, deadline: float) -> None:
+        """Recall a table's shared lease if a row has changed although the previous attempt had locked it."""
+        if (locks := self._block.cross_region_locks) is not None:
+            previous_deadline, lock_count = self._previous_attempt
+            self._previous_attempt = deadline, len(transaction.locked_keys)
+            verdict = self._block.predict_conflict() if previous_deadline == deadline else None
+            if verdict is not None and verdict.key in transaction.locked_keys[:lock_count]:
+                locks.note_conflict(verdict.key)
 
     def _has_conflict(self, transaction: Transaction, row_locks: LockTable) -> bool:
         """Check whether COMMIT would reject the writes. Raise `LockConflict` if rows or changed objects are locked."""
@@ -169,6 +183,8 @@ class StatementRetry:
                 row_locks.require(oid, transaction, UPDATE)
         if row_locks.is_remote:
             row_locks.confirm(transaction)
+            if block.cross_region_locks is not None:
+                block.cross_region_locks.end_statement()
             if may_retry and block.must_plan_again and self._has_changed_relations(transaction):
                 return True
             if may_retry and transaction.snapshot != block.newest_snapshot and has_missed_lock_holder(block):

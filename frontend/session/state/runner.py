@@ -36,7 +36,6 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
-from frontend.transaction.remote_locks import RemoteLocks
 from storage import optimizations
 from storage.catalog.objects import Table
 from storage.catalog.partitions import ancestors, has_columns_of, subtree, with_descendants
@@ -410,7 +409,7 @@ class Runner:
         That is known only afterward, so the plan must be one that can be repeated without a trace.
         """
         transaction, locks = state.transaction, state.transaction.lock_manager
-        assert isinstance(locks, RemoteLocks)
+        assert locks is not None
         is_repeatable = not (planned.bound.volatile or planned.bound.calls_routines)
         if not (is_repeatable and locks.has_leases) or transaction.read_only or transaction.schema_checks is not None:
             raise MustWait

@@ -33,10 +33,11 @@ from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease,
 from frontend.session.state.participants import Participants
 from frontend.session.state.savepoints import Savepoints
 from frontend.session.state.transaction_modes import PastTransaction, TransactionModes
+from frontend.settings.settings import CROSS_REGION_LOCKS
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.transaction.lock_requests import checks_for_locks
-from frontend.transaction.locks import MustRetry
+from frontend.transaction.locks import LockTable, MustRetry
 from frontend.transaction.meter import Meter
 from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects, own_versions
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
     from frontend.session.state.block_interfaces import Owner, Restorers
     from frontend.settings.settings import Settings
     from frontend.sql.ddl.draft import DraftMark
+    from frontend.transaction.cross_region_locks import CrossRegionLocks
     from storage.catalog.catalog import Catalog
     from storage.store import Store
 
@@ -60,6 +62,7 @@ class TransactionBlock:
         state: See `frontend.session.state.block_state`. Only `move` changes it.
         newest: The latest committed catalog of the session's database.
         transaction: The transaction's reads and writes; None until the snapshot is taken.
+        cross_region_locks: Its lock table, if that spans regions.
         snapshot_catalog: The catalog at that snapshot.
         draft: The transaction's private catalog, once it has run DDL.
         temporary: The session's temporary objects; None until it creates one.
@@ -76,6 +79,7 @@ class TransactionBlock:
         "_services", "_reader", "_requester", "_settings", "_view", "commit", "constraints", "counts", "draft",
         "exported", "is_historical", "is_reader_waiting", "is_used", "meter", "modes", "newest", "participants",
         "savepoints", "session", "snapshot_catalog", "state", "statement", "suspended", "temporary", "transaction",
+        "cross_region_locks",
     )  # fmt: skip
 
     def __init__(
@@ -93,6 +97,7 @@ class TransactionBlock:
         self.transaction: Transaction | None = None
         self.snapshot_catalog = self.newest.catalog
         self.draft: CatalogDraft | None = None
+        self.cross_region_locks: CrossRegionLocks | None = None
         self.temporary: TemporaryObjects | None = None
         self.suspended: list[tuple[int, int, Catalog]] = []
         self.exported: tuple[tuple[int, int], ...] = ()
@@ -193,9 +198,7 @@ class TransactionBlock:
                 serializable=modes.serializable,
                 read_only=modes.read_only,
                 is_read_committed=modes.read_committed,
-                lock_manager=services.row_locks
-                if services.region.coordinator is None
-                else services.region_locks.table_for(self._requester),
+                lock_manager=services.row_locks if services.region.manages_all_locks else self._lock_table(),
                 bytes_max=services.options.transaction_bytes_max,
                 overflow=services.options.overflow,
                 several_ids=services.backend.several_ids,
@@ -213,6 +216,21 @@ class TransactionBlock:
             if self.savepoints.stack:
                 transaction.buffer.mark()
         return transaction
+
+    def _lock_table(self) -> LockTable:
+        services, requester = self._services, self._requester
+        self._close_locks()
+        if not (services.region.has_distant_nodes and self.modes.read_committed) or self.modes.is_rollback_only:
+            return services.region_locks.table_for(requester)
+        never_shares = self._settings.stored(CROSS_REGION_LOCKS) == "always"
+        table = services.cluster_manager.table_for(requester, lambda: self.transaction, never_shares=never_shares)
+        self.cross_region_locks, self.is_used = table, True
+        return table
+
+    def _close_locks(self) -> None:
+        if self.cross_region_locks is not None:
+            self.cross_region_locks.close()
+            self.cross_region_locks = None
 
     @property
     def takes_snapshot(self) -> bool:
@@ -497,6 +515,7 @@ class TransactionBlock:
         if self.state is not IDLE:
             self.move("end")
         if self.is_used or self.constraints.pending:
+            self._close_locks()
             self.modes.reset()
             self.constraints.reset()
             self.savepoints.stack.clear()
@@ -513,6 +532,7 @@ class TransactionBlock:
                 transaction.abandon_fragments()
                 if transaction.locked_keys:
                     release_locks(transaction)
+            self._close_locks()
             self.transaction = None
             self.draft = None
         if self.temporary is not None:

@@ -1,12 +1,13 @@
 """pg_locks and pg_blocking_pids(): the cluster's advisory locks, and the locks of the region's transactions.
 
 Each node reports the relation locks that its own sessions hold, and the waits in its own lock table. The lock manager's
-table has the waits of the other nodes' sessions too (`frontend.services.locks.region_locks`).
+table has the waits of the other nodes' sessions too (`frontend.services.locks.region_locks`). The cluster's lock
+manager adds the waits in its table. It is asked only while a lease is recalled, because it may be far away.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.evaluation.system_information import LockRow
@@ -14,10 +15,11 @@ from frontend.session.state.advisory_locks import lock_rows as advisory_rows
 from frontend.session.state.client import Client, clients_of
 from frontend.session.state.region_requests import ask_region
 from frontend.transaction.lock_modes import PG_LOCKS_NAMES, ROW_EXCLUSIVE
-from frontend.transaction.locks import LockOwner
+from frontend.transaction.locks import LockOwner, LockTable
 from journal.channel import Kind
 
 if TYPE_CHECKING:
+    from frontend.services.locks.lock_server import RemoteOwner
     from frontend.services.node_state import Services
 
 _OID_MAX = _XID_MASK = 0xFFFFFFFF
@@ -41,7 +43,7 @@ def serve_lock_views(services: Services) -> None:
 
 def lock_rows(client: Client) -> list[LockRow]:
     """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
-    others = ask_region(client, _LOCK_ROWS, 0)
+    others = ask_region(client, _LOCK_ROWS, 0, among=_nodes_to_ask(client.services))
     services = client.services
     found = [*_node_rows(services), *[row for rows in others.values() for row in rows]]
     # LOCK TABLE also has a place in a queue of the cluster, which is all that other regions see of it.
@@ -53,26 +55,32 @@ def lock_rows(client: Client) -> list[LockRow]:
 
 def blocking(client: Client, process_id: int) -> list[int]:
     """Return the sorted process IDs of the sessions that block the given one."""
-    others = ask_region(client, _BLOCKING, process_id)
+    others = ask_region(client, _BLOCKING, process_id, among=_nodes_to_ask(client.services))
     queues = client.services.locks.queues()
     waiting = [ticket for ticket in queues if ticket.process_id == process_id]
     found = {other.process_id for ticket in waiting for other in queues.blockers(ticket)}
     return sorted(found.union(_node_blocking(client.services, process_id), *others.values()))
 
 
-def row_lock_waits(services: Services, process_id: int | None = None) -> dict[int, list[int]]:
-    """Map the process ID of each session that waits in this node's lock table to those that it waits for.
+def _nodes_to_ask(services: Services) -> set[str] | None:
+    region, leases = services.region, services.cluster_manager.leases
+    is_used = leases.recalled or any(client.lock_wait.kind == "relation" for client in clients_of(services))
+    return {*region.links, *region.lost_at, region.manager_name} if region.distant_links and is_used else None
+
+
+def row_lock_waits(services: Services, process_id: int | None = None, before_us: int = 0) -> dict[int, list[int]]:
+    """Map the process ID of each session that waits in this node's lock tables to those that it waits for.
 
     Args:
         process_id: Include only this session, if it waits.
+        before_us: Unless 0, include only the waits that began before this time, in microseconds since the Unix epoch.
     """
-    sessions = _sessions(services)
     return {
-        session.process_id: [
-            sessions[other].process_id for other in services.row_locks.ahead_of(owner.waiter) if other in sessions
-        ]
+        session.process_id: [sessions[other].process_id for other in table.ahead_of(owner.waiter) if other in sessions]
+        for table, sessions in _tables(services)
         for owner, session in sessions.items()
         if owner.waiter is not None and process_id in (None, session.process_id)
+        if not before_us or session.waits_since_us < before_us
     }
 
 
@@ -80,12 +88,17 @@ def _node_blocking(services: Services, process_id: int) -> list[int]:
     return row_lock_waits(services, process_id).get(process_id, [])
 
 
+def _tables(services: Services) -> list[tuple[LockTable, dict[LockOwner, _Session]]]:
+    manager = services.cluster_manager
+    return [(services.row_locks, _sessions(services)), (manager.table, _remote_sessions(manager.owners()))]
+
+
+def _remote_sessions(owners: Iterable[RemoteOwner]) -> dict[LockOwner, _Session]:
+    return {each: _Session(each.process_id, each.database, each.waits_since_us) for each in owners if each.process_id}
+
+
 def _sessions(services: Services) -> dict[LockOwner, _Session]:
-    found: dict[LockOwner, _Session] = {
-        owner: _Session(owner.process_id, owner.database, owner.waits_since_us)
-        for owner in services.region_locks.owners()
-        if owner.process_id
-    }
+    found = _remote_sessions(services.region_locks.owners())
     for client in clients_of(services):
         if client.block.transaction is not None:
             process_id = client.connection.startup.process_id
@@ -104,6 +117,11 @@ def _node_rows(services: Services) -> Iterator[LockRow]:
             if isinstance(key, int) and key <= _OID_MAX:  # other keys are not relation OIDs
                 for mode in table.modes_of(key, transaction):
                     yield _relation(key, sessions[transaction], PG_LOCKS_NAMES[mode], is_granted=True)
+    for table, users in _tables(services):
+        yield from _wait_rows(table, users)
+
+
+def _wait_rows(table: LockTable, sessions: dict[LockOwner, _Session]) -> Iterator[LockRow]:
     waited_for: dict[LockOwner, None] = {}
     for owner, session in sessions.items():
         waiter = owner.waiter
@@ -112,7 +130,7 @@ def _node_rows(services: Services) -> Iterator[LockRow]:
         if isinstance(waiter.key, int):
             yield _relation(waiter.key, session, PG_LOCKS_NAMES[waiter.strength or ROW_EXCLUSIVE], is_granted=False)
             continue
-        for holder in services.row_locks.blockers(waiter.key, owner, waiter.strength):
+        for holder in table.blockers(waiter.key, owner, waiter.strength):
             if holder in sessions:
                 waited_for[holder] = None
                 yield _transaction(holder, session, is_granted=False)

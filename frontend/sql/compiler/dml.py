@@ -470,7 +470,7 @@ def _insert_on_conflict(
                 strength = (
                     locks.UPDATE if with_generated(node.target, changed) & writer.referable else locks.NO_KEY_UPDATE
                 )
-                function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r})")
+                function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r}, False)")
             function.line(f"{old} = {module.bind(writer.read, 'read')}(transaction, key)")
             inner = row_bindings(old, node.target.row_ids) | scope
             inner |= row_bindings(old, conflict.existing_ids) | row_bindings(row, conflict.excluded_ids)

@@ -277,7 +277,7 @@ class Firing:
         triggers, state = self._triggers, self._state
         if triggers.before_row and triggers.lock_strength:
             assert key is not None
-            state.transaction.lock_row(key, triggers.lock_strength, "block", triggers.table.name)
+            state.transaction.lock_row(key, triggers.lock_strength, "block", triggers.table.name, is_clause=False)
         if new is not None and triggers.before_row:
             for place in triggers.generated:
                 new[place] = None

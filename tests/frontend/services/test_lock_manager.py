@@ -25,6 +25,8 @@ from storage.view import StorageView
 
 
 class Link:
+    region = ""
+
     def __init__(self) -> None:
         self.on_closed: list[Any] = []
         self.sent: list[tuple[Kind[Any, Any], Any]] = []
