@@ -12,28 +12,22 @@ from journal.environment import WallClock
 
 
 class HybridClock:
-    """Issues strictly increasing timestamps for batches of proposals.
+    """Issues strictly increasing timestamps for batches of proposals. `source` is the host's clock."""
 
-    Args:
-        source: The host's clock.
-        lead_us: How far timestamps run ahead of the host's clock (architecture §4, `commit_lead_ms`).
-    """
+    __slots__ = ("_last_us", "_source")
 
-    __slots__ = ("_last_us", "_lead_us", "_source")
-
-    def __init__(self, source: WallClock, *, lead_us: int = 0) -> None:
+    def __init__(self, source: WallClock) -> None:
         self._source = source
-        self._lead_us = lead_us
         self._last_us = 0
 
     @property
     def present_us(self) -> int:
-        """Return the later of the last timestamp and the host's time plus the lead, without issuing one."""
-        return max(self._source.wall_us() + self._lead_us, self._last_us)
+        """Return the later of the last timestamp and the host's time, without issuing one."""
+        return max(self._source.wall_us(), self._last_us)
 
     def now_us(self) -> int:
         """Issue a timestamp that is larger than every timestamp issued or observed before."""
-        now = self._source.wall_us() + self._lead_us
+        now = self._source.wall_us()
         if now <= self._last_us:
             now = self._last_us + 1
         self._last_us = now

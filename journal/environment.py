@@ -179,17 +179,6 @@ class UnknownClockError:
 
 
 @dataclass(frozen=True)
-class FixedClockError:
-    """A clock error bound configured by the operator."""
-
-    bound_us: int
-
-    def error_us(self) -> int | None:
-        """Return the configured bound in µs."""
-        return self.bound_us
-
-
-@dataclass(frozen=True)
 class Environment:
     """All external dependencies of the journal code.
 

@@ -67,10 +67,6 @@ class ReplicaSettings:
     """
     read_timeout_seconds: float = 1.0
     """A strong read that cannot be confirmed within this time is rejected."""
-    closed_seconds: float = 0.0
-    """Interval at which the leader announces a closed timestamp in addition to heartbeats. 0 means with heartbeats
-    only.
-    """
     drain_seconds: float = 5.0
     transfer_seconds: float = 2.0
     """A leadership transfer that has not succeeded within this time is canceled."""
@@ -82,9 +78,3 @@ class ReplicaSettings:
     """
     applied_by: AppliedBy = ()
     """(member, (term, index)) of entries that members are known to have applied (`journal.runtime.histories`)."""
-    fast_commit: bool = False
-    """With three voters, a follower treats an entry as committed once it is durable on that follower
-    (journal/PROOFS.md).
-    """
-    commit_lead_ms: float = 0.0
-    """How far commit timestamps run ahead of the clock. A COMMIT is acknowledged once its timestamp has passed."""

@@ -206,6 +206,8 @@ class Switches:
             and stored verifier are the same.
         shared_position: a local gateway reads without a read barrier. The node is a single node, and the local gateway
             has reached the journal position that the main process keeps in shared memory.
+        waits_by_key: a statement waits only for those commits in flight between regions that write what it reads. They
+            change no definitions, and the session has no open cursor.
     """
 
     # Planner rewrites
@@ -325,6 +327,7 @@ class Switches:
     forking: bool = True
     password_cache: bool = True
     shared_position: bool = True
+    waits_by_key: bool = True
 
 
 ENABLED = Switches()

@@ -199,25 +199,15 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
 
 class ConsensusSettings(msgspec.Struct, frozen=True):
-    """The timing of elections, commits and strong reads.
+    """The timing of elections.
 
     Attributes:
         heartbeat_ms: Interval between the leader's heartbeats.
         election_ms: Election timeout. A leader that is silent for between one and two times this long is replaced. The
-            leader lease is derived from this value and is shorter.
+            leader lease is derived from this value and is shorter. Three times the measured round trip to other regions
+            is added.
         leader_preferred: Name of the member that should be the leader whenever possible. Must be the same on every
             node.
-        fast_commit: With three voters, acknowledge a COMMIT in the non-leader full region after one round trip.
-        commit_lead_ms: How far commit timestamps run ahead of the clock, so that strong reads on the `clock` read path
-            need not wait.
-        read_path: How a transaction makes sure that its snapshot includes all earlier commits. `auto` uses the leader
-            lease (`local`) if this node holds it, otherwise `clock` if the clock error is known and small, otherwise
-            `index`. `local` is like `auto` but never uses the clock. `index` always asks the leader. `clock` uses the
-            clock whenever its error is known, even on the leader.
-        clock_error_us: Upper bound on the clock error of every member. -1 uses the error that this host's kernel
-            reports for its own clock.
-        closed_ms: Interval at which the leader publishes the closed timestamp, up to which no further commit can
-            appear. 0 sends it with the heartbeats.
         join_seconds: How long a starting member waits to find a leader and catch up on the commits it missed.
         faults_file: For testing. JSON file with the network delays, partitions, clock skew and disk faults to inject on
             this node, as written by `boreal cluster`.
@@ -226,11 +216,6 @@ class ConsensusSettings(msgspec.Struct, frozen=True):
     heartbeat_ms: Annotated[int, Meta(ge=5, le=10_000)] = 100
     election_ms: Annotated[int, Meta(ge=50, le=60_000)] = 600
     leader_preferred: str = ""
-    fast_commit: bool = False
-    commit_lead_ms: Annotated[float, Meta(ge=0, le=1000)] = 0.0
-    read_path: Literal["auto", "local", "index", "clock"] = "auto"
-    clock_error_us: Annotated[int, Meta(ge=-1)] = -1
-    closed_ms: Duration = 0.0
     join_seconds: Duration = 10.0
     faults_file: str = ""
 
@@ -576,6 +561,8 @@ FlatConfig = msgspec.defstruct(
 """The settings as files, environment variables and flags name them, which is without sections."""
 ALIASES = {"workers": "processes", "copies_max": "forked_workers_max", "copy_bytes_max": "forked_worker_bytes_max"}
 """Undocumented names of node settings, which existing configuration files have."""
+OBSOLETE = ("fast_commit", "commit_lead_ms", "read_path", "clock_error_us", "closed_ms")
+"""Settings that existing configuration files may have. They only tuned latency between regions, and are skipped."""
 
 
 def resolve_aliases(values: Mapping[str, Any], aliases: Mapping[str, str] = ALIASES) -> dict[str, Any]:
@@ -616,6 +603,7 @@ def load_settings(
     if file is not None:
         try:
             values.update(resolve_aliases(tomllib.loads(file.read_text("utf-8")), aliases))
+            values = {key: value for key, value in values.items() if key not in OBSOLETE}
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
         _check(model, values, f"configuration file {file}")
@@ -633,6 +621,8 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
         if key not in model.__struct_fields__:
             if key in ("idle_exit_seconds", "fork_gateways", "gateways_max", "monitor_port"):
                 raise ConfigError(f"{source}: remove {key}: only a fleet starts gateways on demand now")
+            if key in OBSOLETE:
+                raise ConfigError(f"{source}: remove {key}: all regions have local reads and fast commit by default")
             close = difflib.get_close_matches(key, model.__struct_fields__, n=1)
             suggestion = f" (did you mean {close[0]}?)" if close else ""
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")

@@ -27,6 +27,7 @@ from frontend.sql.executor.state import Batch, ExecutionState, size_of
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
+from frontend.transaction.guarded_store import snapshot_for
 from frontend.types import oids
 from storage.encoding import keys
 from storage.optimizations import ENABLED
@@ -227,7 +228,10 @@ class ColumnarPlan(Struct, eq=False):
         self, state: ExecutionState, found: Split, seconds_max: float, is_forced: bool
     ) -> Generator[float, None, tuple[Split, Answer]]:
         """Have DuckDB run the statements, and again with wider numerics after an overflow."""
-        snapshot = (state.cursor_view or state.transaction).snapshot
+        reader = state.cursor_view or state.transaction
+        snapshot = reader.snapshot
+        for scan in found.scans:
+            snapshot = snapshot_for(reader.store, scan.storage, snapshot)
         answer = yield from state.context.system.ask_columns(
             Question(snapshot, found.scans, found.statements, seconds_max, is_forced)
         )

@@ -6,6 +6,9 @@ lag, so the node first requests a read barrier (`barrier`). The connection holds
 snapshot until the barrier completes. A statement that is not the first of its message, such as one in a routine, waits
 in its task (`frontend.session.state.context.SessionContext.catch_up`).
 
+**Regions.** A barrier need not wait for the commits that are in flight between regions. The session then waits only for
+those that write what it reads (`frontend.transaction.guarded_store`).
+
 **Sharing.** A round trip for each statement of a trigger or a pipeline would be too slow, so statements share the
 session's last barrier as long as no client can tell that they began later. That ends when more input arrives, when the
 session waits (for a lock, in pg_sleep, for its client), when it calls clock_timestamp(), and after `SHARED_SECONDS`.
@@ -23,6 +26,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from frontend.errors import SqlError
+from journal.reads.in_flight import Accept
 
 SHARED_SECONDS = 0.1
 """How long after its end a barrier may be shared."""
@@ -45,18 +49,19 @@ class StrongReads(Protocol):
 
     @property
     def path(self) -> str:
-        """Return the read path in use (local, index, or clock), as reported by SHOW boreal.read_path."""
+        """Return the read path in use (local or index), as reported by SHOW boreal.read_path."""
         ...
 
     @property
-    def clock_trusted(self) -> bool:
-        """Check whether this host's clock is known to be within its error bound."""
+    def has_holders(self) -> bool:
+        """Check whether members in other regions hold read leases. Only then does `barrier` use `accept`."""
         ...
 
-    def barrier(self, done: BarrierDone) -> None:
+    def barrier(self, done: BarrierDone, accept: Accept | None = None) -> None:
         """Call `done` once the storage view contains every commit that was acknowledged before this call.
 
-        The callback runs within a bounded time, and never synchronously from this call.
+        The callback runs within a bounded time, and never synchronously from this call. If `accept` has been called
+        before it, the storage view may still lack the commits up to that entry.
         """
         ...
 
@@ -66,8 +71,8 @@ class LocalReads:
 
     waits = False
     path = "local"
-    clock_trusted = False
+    has_holders = False
 
-    def barrier(self, done: BarrierDone) -> None:
+    def barrier(self, done: BarrierDone, accept: Accept | None = None) -> None:
         """Raise RuntimeError: `waits` is always false, so callers never need a barrier."""
         raise RuntimeError("the local read path has no barrier")

@@ -59,6 +59,9 @@ class OffloadBlockState(Protocol):
 
     def confirm_new_locks(self, start: int) -> None: ...
 
+    def settle(self) -> int:
+        """Wait for the commits in flight, which would never reach a forked worker."""
+
 
 class OffloadContextState(Context, Protocol):
     """The session's expression context, with the additional state that offloading needs."""

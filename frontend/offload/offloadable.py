@@ -65,6 +65,7 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
     task = OffloadableTask(session)
     worker: WorkerHandle | None = None
     if immediately or workers.always:
+        session.block.settle()
         yield from workers.admission(session.tasks, session.context.login_role_oid)
         worker = workers.fork(session)
         workers.run_if_worker(work, may_return=not immediately)
@@ -101,6 +102,7 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
             continue
         # Sleeping work may be waiting for a lock or a verdict, and a worker would never be notified of either.
         if worked > WORK_SECONDS_MAX and not is_sleep(signal) and _may_fork(session):
+            session.block.settle()
             worker = workers.fork(session)
             workers.run_if_worker(work)
     work.close()

@@ -41,7 +41,7 @@ from frontend.offload.channel import Channel
 from frontend.offload.child_process import REAP_SECONDS, ChildProcess
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
 from frontend.offload.state_transfer import ForkBaseline
-from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
+from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, read_error, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
 from frontend.transaction.locks import LockConflict, LockKey, MustRetry
 from frontend.transaction.read_set import ALL_TABLES
@@ -49,6 +49,7 @@ from journal import system
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
 from storage.fork_pin import ForkPin
+from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -177,6 +178,7 @@ class WorkerPool:
         Raises:
             Offloaded: In the node, after a successful fork.
             Interrupted: 53000 if there are too many workers. The running code may treat an SqlError as a result.
+            WouldBlock: An inline statement must run again as a task, because commits are in flight.
         """
         if not self.enabled or offloaded_to(sys.exc_info()[1]) is not None:
             return  # The running code is only cleaning up while `Offloaded` propagates.
@@ -195,7 +197,10 @@ class WorkerPool:
             while (seconds := self._next_at - perf_counter()) > 0:
                 session.tasks.preempt(seconds)
         try:
+            session.block.settle()
             worker = self.fork(session)
+        except ReadFailed as failure:
+            raise Interrupted(read_error(failure)) from None
         except SqlError as error:
             raise Interrupted(error) from None
         if worker is not None:

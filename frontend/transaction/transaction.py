@@ -157,6 +157,10 @@ class Transaction(Reader):
 
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def read_from(self, store: Store) -> None:
+        """Replace the store, between statements."""
+        self.store, self._get_stored = store, store.get
+
     def get(self, key: bytes) -> bytes | None:
         """Return the row or index entry under `key` as this transaction sees it, or None if there is none."""
         written = self.buffer.writes.get(key)

@@ -693,7 +693,10 @@ class PostgresConnection(asyncio.Protocol):
             return False
         self._barrier_batch = self.batches
         self._blocked |= AWAITING_BARRIER
-        self._reads.barrier(self._on_barrier)
+        if self._reads.has_holders:
+            self._reads.barrier(self._on_barrier, cast(Session, self.session).accept_in_flight())
+        else:
+            self._reads.barrier(self._on_barrier)
         return True
 
     def _on_barrier(self, error: SqlError | None) -> None:

@@ -48,6 +48,7 @@ from typing import Literal, Protocol
 
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import StrongReads
+from journal.reads.in_flight import Accept
 
 TransactionStatus = Literal["I", "T", "E"]
 """The status in ReadyForQuery: idle, in a transaction block, or in a failed transaction block."""
@@ -207,6 +208,9 @@ class Session(Protocol):
         It calls this only while the node may be behind. `kind` is the type byte of a Query, Parse, Describe, Bind or
         Execute message. Parse and Describe of a statement read the catalog.
         """
+
+    def accept_in_flight(self) -> Accept | None:
+        """Return the `accept` argument for the read barrier that is about to start (`StrongReads.barrier`)."""
 
     def query(self, sql: str) -> None:
         """Run a simple query of any number of statements and send the replies, except ReadyForQuery."""

@@ -305,7 +305,10 @@ class ProposalQueue:
             now = self._loop.time()
             if self._leaderless_since is None:
                 self._leaderless_since = now
-            if now - self._leaderless_since > self._settings.election_seconds_max:
+            if (
+                now - self._leaderless_since
+                > self._settings.election_seconds_max + 2 * self._consensus.timing.extension
+            ):
                 self.refuse(Verdict(Outcome.NOT_LEADER, reason="this node is no longer the leader"))
             return
         self._leaderless_since = None

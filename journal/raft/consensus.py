@@ -11,7 +11,7 @@ files.
    tick finds in the log is therefore durable, except for entries delivered in the same driver iteration.
 2. *Persist before send.* Messages wait in the transport. The driver releases them once the state that they reflect is
    durable: the term of a vote, the entries of an acknowledgment. The one exception is that a leader sends new entries
-   immediately (`sends_before_disk`). The leader counts its own copy toward the majority only in a later tick, which by
+   immediately. The leader counts its own copy toward the majority only in a later tick, which by
    rule 1 follows the fsync.
 3. *Committed and durable before applied.* The driver applies an entry once both `committed_index` and the log's
    `durable_index` have reached it, in order and exactly once. `committed_index` never decreases, and no entry up to it
@@ -19,8 +19,10 @@ files.
 4. *Applied before answered.* A newer leader may replace entries after `committed_index`, so the driver gives no verdict
    for an entry before it has applied that entry.
 
-With fast commit, rule 2 has no exception, and a follower in a three-voter cluster applies the entries that it has from
-the leader's term (`matched_in_term`).
+**Read leases and fast commit.** While voters in other regions hold read leases (`journal.reads.leases`), an entry is
+committed only when these `holders` have it too. Rule 2 then has no exception, each AppendEntries names the holders,
+and followers tell each other what they have `stored`. A follower can thus find out by itself that an entry is
+committed (`fast_commit_index`), before the leader does.
 
 **Name-mangled overrides.** All code that depends on pysyncobj's internals is in this module. `_require` refuses to
 start with a pysyncobj version that has renamed any of them. The overrides and their reasons:
@@ -77,6 +79,7 @@ from journal.environment import Environment, RandomSource
 from journal.errors import NodeFatal
 from journal.log.raft_log import RaftLog
 from journal.raft.replication import NAME, Replication, Timing
+from journal.raft.timeouts import ROUND_TRIPS
 from journal.raft.transport import Message, PeerNode, PeerTransport
 
 logger = logging.getLogger(__name__)
@@ -171,11 +174,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         name: This node's name.
         timing: The heartbeat interval and the election timeout range.
         bytes_in_flight_max: Limit on the bytes sent to one peer and not yet acknowledged.
-        sends_before_disk: Whether a leader sends new entries immediately, so that its fsync overlaps with those of the
-            followers (Raft dissertation §10.2.1). Must be False with fast commit, where a follower relies on the
-            leader's copy being durable.
 
     Attributes:
+        holders: The monotonic time until which each read lease that this node has granted may be in use.
+        announced: On a follower, (term, last index, holders) from the leader's last message, if it named holders.
         replication: Sends entries and heartbeats to the followers.
         next_entry: Returns the next entry to order. A leader's tick calls it until it returns None.
         on_ordered: Called with (index, term) of each entry appended from `next_entry`.
@@ -198,14 +200,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         timing: Timing,
         entry_bytes_max: int,
         bytes_in_flight_max: int,
-        sends_before_disk: bool = False,
         stopped_at: float = float("inf"),
     ) -> None:
         self._clock = environment.clock
         self._chance: RandomSource = environment.random
         self._log = log
         self._peers = transport
-        self._timing = timing
+        self.timing = timing
         self._own_name = name
         self.next_entry: Callable[[], bytes | None] = lambda: None
         self.on_ordered: Callable[[int, int], None] = lambda index, term: None
@@ -213,7 +214,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.on_closed: Callable[[int, int], None] = lambda index, closed_us: None
         self.may_elect: Callable[[int, tuple[int, int]], bool] = lambda term, last: True
         self._newest_closed_us = 0
-        self._sends_before_disk = sends_before_disk
+        self.holders: dict[str, float] = {}
+        self.announced: tuple[int, int, list[str]] | None = None
+        self._announced_index = 0  # the last entry that followers may commit by themselves
+        self._stored: dict[str, tuple[int, int]] = {}  # the (term, index) that each follower has reported
         # A heartbeat acknowledged just before a restart still supports the leader's lease, so a starting node behaves
         # as if a leader had contacted it when its previous process stopped, or just now if that time is unknown.
         self._ticked = environment.clock.monotonic()
@@ -242,8 +246,6 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.abstains = False
         """Whether this node ignores all Raft messages, because it may have lost earlier votes and acknowledgments."""
         self.committed_index = max(1, log.commit_floor)
-        self.matched_in_term = 0
-        """On a follower: the last index known to match the leader's log whose entry is from the current term."""
         pysyncobj.syncobj.monotonicTime = environment.clock.monotonic
         configuration = _library_configuration(log, timing, entry_bytes_max)
         self.replication = Replication(
@@ -276,13 +278,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         monotonic = pysyncobj.syncobj.monotonicTime = self._clock.monotonic
         if self._peers.nodes or not self.is_leader:
             now = monotonic()
-            if now - self._ticked > self._timing.heartbeat:
-                self._compensate_for_stall(now, now - self._ticked - self._timing.heartbeat)
+            if now - self._ticked > self.timing.heartbeat:
+                self._compensate_for_stall(now, now - self._ticked - self.timing.heartbeat)
             self._ticked = now
             if self.is_leader and now < self._whole_tick_due and now <= self.replication.heartbeat_due:
                 self._tick_leading()
             else:
-                self._whole_tick_due = now + self._timing.heartbeat / 4
+                self._whole_tick_due = now + self.timing.heartbeat / 4
                 self._onTick(0)
         else:
             self._tick_alone()
@@ -312,11 +314,12 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         per commit.
         """
         log, others = self._log, self._SyncObj__otherNodes
-        if log.last_index > self._SyncObj__raftCommitIndex:
+        if log.last_index > self.committed_index:
             match_index = self._SyncObj__raftMatchIndex
             matched = sorted([match_index[node] for node in others])[len(others) // 2] if others else log.last_index
             if matched > self._SyncObj__raftCommitIndex and log.term_of(matched) == self._SyncObj__raftCurrentTerm:
                 self._SyncObj__raftCommitIndex = self._SyncObj__leaderCommitIndex = matched
+            if self._SyncObj__raftCommitIndex > self.committed_index:
                 self._SyncObj__applyLogEntries()
         self._checkCommandsToApply()
 
@@ -327,7 +330,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         the current term. Hot path: runs twice per commit on a single voter.
         """
         last = self._log.last_index
-        if last > self._SyncObj__raftCommitIndex and self._log[-1][2] == self.raftCurrentTerm:
+        if last > self.committed_index and self._log[-1][2] == self.raftCurrentTerm:
             self._SyncObj__raftCommitIndex = self._SyncObj__leaderCommitIndex = last
             self._SyncObj__applyLogEntries()
         self._checkCommandsToApply()
@@ -373,6 +376,24 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         )
 
     @property
+    def read_index(self) -> int:
+        """Return the index of the last entry that any member may have applied. Leader only."""
+        return self._announced_index if self._announced_index > self.committed_index else self.committed_index
+
+    def fast_commit_index(self) -> int:
+        """Return the last entry that this follower knows to be on a majority and on all holders, or 0."""
+        if self.announced is None:
+            return 0
+        term, last, holders = self.announced
+        if term != self.raftCurrentTerm:
+            return 0
+        stored = {name: index for name, (its_term, index) in self._stored.items() if its_term == term}
+        stored |= {self.leader_name or "": last, self._own_name: self._log.durable_index}
+        on_majority = sorted([stored.get(name, 0) for name in self.voters])[(len(self.voters) - 1) // 2]
+        index = min(last, self._log.durable_index, on_majority, *[stored.get(name, 0) for name in holders])
+        return index if index > self.committed_index and self._log.term_of(index) == term else 0
+
+    @property
     def silence_seconds(self) -> float:
         """Return the seconds since this follower's last message from a leader, or since startup."""
         return self._clock.monotonic() - self._leader_contact_at
@@ -397,29 +418,39 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def is_caught_up(self, name: str) -> bool:
         """Check whether a peer recently acknowledged a heartbeat and its log is at most 1,000 entries behind.
 
-        "Recently" means within three heartbeat intervals plus 0.2 seconds. Leader only.
+        "Recently" means within three heartbeat intervals, 0.2 seconds and a round trip. Leader only.
         """
         heard = self._peers.acknowledged.get(name, -1e9)
-        recent = self._clock.monotonic() - heard < 3 * self._timing.heartbeat + 0.2
+        recent = self._clock.monotonic() - heard < 3 * self.timing.heartbeat + 0.2 + self.timing.extension / ROUND_TRIPS
         matched = self.matched_index(name)
         return recent and matched > 0 and matched >= self._log.last_index - _CAUGHT_UP_LAG_ENTRIES
 
     def lease_end(self) -> float:
         """Return the monotonic time, in seconds, at which the leader lease expires."""
-        return self.confirmed_since() + LEASE_SHARE * self._timing.election_min
+        timeout, extensions = self.timing.election_min - self.timing.extension, self._peers.extensions
+        acknowledged = self._peers.acknowledged.items()
+        return self._of_majority({name: at + LEASE_SHARE * (timeout + extensions[name]) for name, at in acknowledged})
 
     def confirmed_since(self) -> float:
         """Return the latest monotonic time t such that a majority has acknowledged a heartbeat sent at t or later.
 
         Leader only. The result is infinity if there are no other voters.
         """
+        return self._of_majority(self._peers.acknowledged)
+
+    def _of_majority(self, times: dict[str, float]) -> float:
         others = self._SyncObj__otherNodes
-        if not others:
-            return float("inf")
-        acknowledged = sorted((self._peers.acknowledged.get(node.id, -1e9) for node in others), reverse=True)
-        return float(acknowledged[(len(others) + 1) // 2 - 1])
+        return sorted([times.get(node.id, -1e9) for node in others])[len(others) // 2] if others else float("inf")
 
     # ---- commands ---------------------------------------------------------------------------------------------------
+
+    def grant_read_lease(self, name: str) -> float:
+        """Make commits wait for a voter during the rest of the leader lease, and return that time in seconds."""
+        timing, now = self.timing, self._clock.monotonic()
+        seconds = min(self.lease_end() - now, LEASE_SHARE * (timing.election_min - timing.extension + timing.promised))
+        self.holders[name] = max(self.holders.get(name, now), now + seconds / LEASE_SHARE)
+        self._leader_contact_at = now  # This node is part of the majority that elects no other, even if it steps down.
+        return seconds
 
     def adopt(self, voters: Collection[str], learners: Collection[str]) -> None:
         """Switch to a new set of voters and learners. The transport must already know the peers.
@@ -430,7 +461,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         others = {nodes[name] for name in voters if name != self._own_name}
         readers = {nodes[name] for name in learners if name != self._own_name}
         self.voters = frozenset(voters)
-        self.matched_in_term = 0
+        self._stored.clear()
         self._lease_known_until = 0.0
         self.is_voter = self._own_name in voters
         now = self._clock.monotonic()
@@ -459,12 +490,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def transfer_leadership(self, name: str) -> bool:
         """Give up the lease and ask the voter `name` to start an election immediately.
 
-        Return False, and do nothing, if `name` is not a voter with the complete log or this node is not the leader.
+        Return False, and do nothing, if `name` is not a voter with the complete log, this node is not the leader,
+        or a read lease may be in use.
         """
         node = self._peers.nodes.get(name)
         if not self.is_leader or node not in self._SyncObj__otherNodes:
             return False
-        if self.matched_index(name) != self._log.last_index:
+        if self.matched_index(name) != self._log.last_index or self.holders:
             return False
         self._lease_given_up_in = self.raftCurrentTerm
         self._peers.send(node, {"type": "timeout_now", "term": self.raftCurrentTerm})
@@ -479,18 +511,9 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             self._newest_closed_us = closed_us
             self.on_closed(index, closed_us)
 
-    def closed_by(self, name: str, term: int, index: int, closed_us: int) -> None:
-        """Handle a closed timestamp that the peer `name` sent outside Raft's messages.
-
-        It promises that no event after Raft entry `index` has a commit timestamp at or below `closed_us`. It is ignored
-        unless the current leader sent it.
-        """
-        if term == self.raftCurrentTerm and name == self.leader_name:
-            self.closed(index, closed_us)
-
     def retime(self, timing: Timing) -> None:
         """Change the heartbeat interval and the election timeouts. Deadlines that are already set stay unchanged."""
-        self._timing = self.replication.timing = timing
+        self.timing = self.replication.timing = timing
         configuration = self._getConf()
         configuration.leaderFallbackTimeout = timing.election_min + timing.heartbeat
         configuration.appendEntriesPeriod = timing.heartbeat
@@ -504,17 +527,16 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.committed_index = max(self.committed_index, index)
         self._SyncObj__raftCommitIndex = self.committed_index
         self._SyncObj__raftLastApplied = self.committed_index
-        self.matched_in_term = 0
 
     def awaken(self) -> None:
         """Expect an election, because the members have been stopped or paused on purpose. That time is not a stall."""
         self._leader_contact_adjusted = self._leader_contact_at
-        self._waking_until = self._clock.monotonic() + self._timing.election_max
+        self._waking_until = self._clock.monotonic() + self.timing.election_max
 
     def hasten_election(self) -> None:
         """Start the pre-vote as soon as stickiness allows, unless a leader makes contact first."""
         if self._SyncObj__raftState == _FOLLOWER:
-            timing = self._timing
+            timing = self.timing
             due = max(self._leader_contact_at + timing.election_min, self._clock.monotonic())
             due += timing.heartbeat * self.is_witness
             self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, due)
@@ -545,7 +567,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
     def _sticks(self, now: float) -> bool:
         """Check whether leader stickiness applies: a leader was in contact recently, or this node holds the lease."""
-        return now - self._leader_contact_at < self._timing.election_min or self.has_lease
+        return now - self._leader_contact_at < self.timing.election_min or self.has_lease
 
     def _SyncObj__connectedToAnyone(self) -> bool:
         """Run the pre-vote and return whether this node may start an election.
@@ -563,12 +585,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             self._forced_term = self.raftCurrentTerm + 1
             return True
         now = self._clock.monotonic()
-        granted = sum(1 for since in self._pre_votes.values() if now - since < self._timing.election_min)
+        if self._sticks(now):
+            return False
+        granted = sum(1 for since in self._pre_votes.values() if now - since < self.timing.election_min)
         if granted + 1 > (len(others) + 1) / 2 and is_eligible:
             self._pre_votes.clear()
             return True
         if now >= self._pre_vote_due and now >= self._yields_until:
-            self._pre_vote_due = now + self._timing.heartbeat
+            self._pre_vote_due = now + self.timing.heartbeat
             question = {"type": "pre_vote", "term": self.raftCurrentTerm + 1, "last": self.last()}
             for node in sorted(others, key=NAME):
                 self._peers.send(node, question)
@@ -600,8 +624,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             return
         if campaigning and not self.is_witness and (last, node.id) < (self.last(), self._own_name):
             return
-        if now - self._yielding_to.setdefault(node.id, now) < self._timing.election_min:
-            self._yields_until = now + 2 * self._timing.heartbeat
+        if now - self._yielding_to.setdefault(node.id, now) < self.timing.election_min:
+            self._yields_until = now + 2 * self.timing.heartbeat
         self._peers.send(node, {"type": "pre_vote_granted", "term": term})
 
     def last(self) -> tuple[int, int]:
@@ -613,7 +637,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         """Bring the next election forward, as far as stickiness allows, if the leader's connection was lost."""
         if name != self.leader_name or self.is_leader:
             return
-        timing = self._timing
+        timing = self.timing
         spread = (timing.election_max - timing.election_min) / 4
         due = self._leader_contact_at + timing.election_min + spread * (self._chance.random() + 2 * self.is_witness)
         self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, due)
@@ -624,12 +648,17 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._SyncObj__raftLeader = None
 
     def _annotate(self, message: Message) -> None:
-        """Add Boreal's extra fields (`forced`, `closed`) to an outgoing Raft message."""
+        """Add Boreal's extra fields (`forced`, `closed`, `holders`, `extension`) to an outgoing Raft message."""
         kind = message["type"]
         if kind == "request_vote" and message["term"] == self._forced_term:
             message["forced"] = True
         elif kind == "append_entries":
             message["closed"] = (self._log.last_index, self.close_time())
+            if self.holders:
+                message["holders"], self._announced_index = sorted(self.holders), self._log.last_index
+        elif kind == "next_node_idx":
+            if self.timing.promised:
+                message["extension"] = self.timing.promised
         elif kind == "response_vote":
             message["closed"] = self._newest_closed_us
 
@@ -659,10 +688,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
                 self._peers.send(node, {"type": "stale_term", "term": term})
                 return
             self._quiet = bool(message.get("quiet"))
+            closed = message.get("closed", (0, 0))
+            self.announced = (message["term"], closed[0], message["holders"]) if "holders" in message else None
             if not self._follow(node, message):
                 super()._SyncObj__onMessageReceived(node, message)
             self._quiet = False
-            self.closed(*message.get("closed", (0, 0)))
+            self.closed(*closed)
+        elif kind == "stored":
+            self._stored[node.id] = message["term"], message["index"]
         elif kind == "pre_vote":
             self._answer_pre_vote(node, message)
         elif kind == "pre_vote_granted":
@@ -714,17 +747,32 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self, node: Node, reset: bool = False, nextNodeIdx: int | None = None, success: bool = False
     ) -> None:
         if success and nextNodeIdx is not None and nextNodeIdx > 1:
-            matched = nextNodeIdx - 1
-            if matched > self._log.first_index and self._log.term_of(matched) == self.raftCurrentTerm:
-                self.matched_in_term = max(self.matched_in_term, matched)
+            if self.announced is not None and (self._own_name in self.announced[2] or len(self.voters) > 3):
+                self._report_stored(node, nextNodeIdx - 1)
             if self._quiet:
                 return
         elif reset and nextNodeIdx is not None:
             nextNodeIdx = max(self._log.first_of_term(nextNodeIdx), self.committed_index + 1)
         super()._SyncObj__sendNextNodeIdx(node, reset, nextNodeIdx, success)
 
+    def _report_stored(self, leader: Node, index: int) -> None:
+        """Tell the other followers that this log matches the leader's up to `index`, once that is durable."""
+        if self.is_voter and self._stored.get(self._own_name) != (stored := (self.raftCurrentTerm, index)):
+            self._stored[self._own_name] = stored
+            for node in self.replication.members:
+                if node is not leader and node.id not in self.replication.witnesses:
+                    self._peers.send(node, {"type": "stored", "term": stored[0], "index": index})
+
+    def _stored_by_holders(self, index: int) -> int:
+        """Forget the expired read leases, and return the last entry up to `index` that all other holders have."""
+        now = self._clock.monotonic()
+        self.holders = {name: until for name, until in self.holders.items() if now < until}
+        return min([index, *map(self.matched_index, self.holders)])
+
     def _SyncObj__applyLogEntries(self) -> bool:
         committed = self._SyncObj__raftCommitIndex
+        if self.holders:
+            committed = self._stored_by_holders(committed)
         if committed <= self.committed_index:
             return False
         self.committed_index = committed
@@ -746,6 +794,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def _SyncObj__onBecomeLeader(self) -> None:
         self.replication.begin_term()
         self._peers.acknowledged.clear()
+        self.holders, self.announced, self._announced_index = {}, None, 0
         self._lease_known_until = 0.0
         self._first_of_term = self._log.last_index + 1
         super()._SyncObj__onBecomeLeader()
@@ -754,7 +803,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return
 
     def _SyncObj__generateRaftTimeout(self) -> float:
-        low, high = self._timing.election_min, self._timing.election_max
+        low, high = self.timing.election_min, self.timing.election_max
         return low + (high - low) * self._chance.random() + high * self.is_witness
 
     def _applyCommand(self, command: bytes, callback: Any, commandType: Any = None) -> None:
@@ -783,9 +832,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             return
         if ordered:
             replication.send_ordered()
-            if self._sends_before_disk and is_clean:
+            sends_before_disk = is_clean and not self.holders  # Raft dissertation §10.2.1
+            if sends_before_disk:
                 self._peers.release()
-            if replication.witnesses and replication.send_to_witnesses() and self._sends_before_disk and is_clean:
+            if replication.witnesses and replication.send_to_witnesses() and sends_before_disk:
                 self._peers.release()
         elif replication.commit_update_due:
             replication.send_commit_index()

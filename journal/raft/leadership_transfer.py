@@ -14,6 +14,9 @@ get the leadership back until its disk has been healthy for `_RECOVERED_SECONDS`
 **A full disk** makes the leader transfer to a full member that has room, and keeps the leadership away from a member
 (`journal.raft.free_space`).
 
+**Regions.** Without a preferred leader, the leadership goes to the quieter of two distant regions
+(`journal.reads.leases`).
+
 **Large transactions** fail when the leader changes, and bulk loading is itself what makes a disk slow. An automatic
 transfer therefore waits up to `_LARGE_SECONDS_MAX` for large transactions in progress.
 """
@@ -99,7 +102,7 @@ class Transfer:
                 callback(Verdict(Outcome.NOT_LEADER, reason=reason))
             return
         self._target, self._callback, self._asked = target, callback, False
-        self._deadline = self._loop.time() + self._timeout
+        self._deadline = self._loop.time() + self._timeout + 2 * self._consensus.timing.extension
         self.holding = True
         self.step()
 
@@ -115,11 +118,11 @@ class Transfer:
         elif not self._asked:
             self._asked = self._consensus.transfer_leadership(self._target)
 
-    def on_timer(self) -> None:
+    def on_timer(self, quieter: str = "") -> None:
         """Start an automatic leadership transfer if another voter that has caught up should lead instead.
 
         That is the case if this leader is a witness, has a full or much slower disk, or is not the configured preferred
-        leader. Attempts are rate-limited.
+        leader, or if there is a `quieter` voter. Attempts are rate-limited.
         """
         now = self._loop.time()
         if not self._consensus.is_leader:
@@ -132,6 +135,8 @@ class Transfer:
             return
         prefers = self._preferred != self._own and now - self._preferred_slow_at > _RECOVERED_SECONDS
         wanted = quicker or (self._preferred if prefers else "")
+        if not (wanted or self._preferred or self._disks.is_slow(quieter)):
+            wanted = quieter
         if self._space.is_full(wanted):
             wanted = quicker = ""
         if self._space.is_full(self._own) and not wanted:

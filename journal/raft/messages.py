@@ -1,4 +1,4 @@
-"""Non-Raft messages between replicas: forwarded proposals, reads, closed timestamps, clock probes, gateway notes.
+"""Non-Raft messages between replicas: forwarded proposals, reads, read leases, clock probes, gateway notes.
 
 Raft's own messages are pysyncobj dictionaries and wait for the fsync (`journal.raft.transport`). These messages reflect
 no state that a crash could undo, so they are sent immediately and handled on arrival.
@@ -63,19 +63,39 @@ class ReadRequest(msgspec.Struct, array_like=True, tag=3):
 
 
 class ReadAnswer(msgspec.Struct, array_like=True, tag=4):
-    """A ReadIndex response with the Raft index to wait for. `refused` is the reason for failure, or empty."""
+    """A ReadIndex response with the Raft index to wait for, and its term. `refused` is the reason for failure."""
 
     number: int
     index: int
     refused: str = ""
+    term: int = 0
 
 
-class Closed(msgspec.Struct, array_like=True, tag=5):
-    """A closed timestamp: after applying `index`, a member sees no new event with a commit timestamp <= `closed_us`."""
+class LeaseRequest(msgspec.Struct, array_like=True, tag=11):
+    """A request for a read lease (`journal.reads.leases`), with the sender's number of strong reads so far."""
 
     term: int
+    number: int
+    reads_count: int
+
+
+class LeaseGrant(msgspec.Struct, array_like=True, tag=12):
+    """A read lease for `seconds` after request `number`. Entries up to `index` may be visible without the holder."""
+
+    term: int
+    number: int
     index: int
-    closed_us: int
+    seconds: float
+
+
+class LeaseRecall(msgspec.Struct, array_like=True, tag=13):
+    """The leader's request for a `LeaseReturn`."""
+
+
+class LeaseReturn(msgspec.Struct, array_like=True, tag=14):
+    """The promise to use no read lease that the requests up to `number` have obtained, or will obtain."""
+
+    number: int
 
 
 class Behind(msgspec.Struct, array_like=True, tag=6):
@@ -138,7 +158,19 @@ class History(msgspec.Struct, array_like=True, tag=10):
 
 
 SideMessage = (
-    Forward | Refusal | ReadRequest | ReadAnswer | Closed | Behind | ClockQuestion | ClockAnswer | Note | History
+    Forward
+    | Refusal
+    | ReadRequest
+    | ReadAnswer
+    | LeaseRequest
+    | LeaseGrant
+    | LeaseRecall
+    | LeaseReturn
+    | Behind
+    | ClockQuestion
+    | ClockAnswer
+    | Note
+    | History
 )
 
 encode_message = msgspec.msgpack.Encoder().encode

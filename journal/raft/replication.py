@@ -38,11 +38,17 @@ NAME = operator.attrgetter("id")
 
 @dataclass(frozen=True)
 class Timing:
-    """The Raft heartbeat interval and the range of the election timeout, in seconds."""
+    """The Raft heartbeat interval and the range of the election timeout, in seconds.
+
+    Attributes:
+        extension, promised: See `journal.raft.timeouts`. The range includes `extension`.
+    """
 
     heartbeat: float
     election_min: float
     election_max: float
+    extension: float = 0.0
+    promised: float = 0.0
 
 
 class Leader(Protocol):

@@ -14,7 +14,7 @@ the reason for rejecting a member. A frame is a 4-byte length, a kind byte and a
   acknowledgment, so that the lease counts from when a heartbeat was *sent*.
 - *Side* frames (`journal.raft.messages`) do not depend on the disk, and are sent and handled immediately.
 
-Only pysyncobj's core Raft messages are allowed, plus three that pysyncobj lacks (`journal.raft.consensus`). Its command
+Only pysyncobj's core Raft messages are allowed, plus four that pysyncobj lacks (`journal.raft.consensus`). Its command
 forwarding, snapshots and pickled utility messages are blocked. The transport never waits for a peer that does not read:
 beyond a buffer limit, messages are dropped and Raft retransmits them. With TLS contexts, both sides authenticate by
 certificate, and the name in the hello must appear in the certificate.
@@ -50,7 +50,7 @@ from journal.raft.messages import History, SideMessage, decode_message, encode_m
 
 logger = logging.getLogger(__name__)
 
-PROTOCOL_VERSION = 7
+PROTOCOL_VERSION = 8
 """Nodes with different versions refuse each other, because they could reach different verdicts."""
 FULL_STOP = "builds before 0.2.0 need a full stop, as does any change of protocol: stop all nodes to upgrade"
 CHANNEL = "channel"
@@ -77,6 +77,7 @@ _FIELDS: dict[str, dict[str, type]] = {
     "pre_vote": {"term": int, "last": list},
     "pre_vote_granted": {"term": int},
     "stale_term": {"term": int},
+    "stored": {"term": int, "index": int},
 }
 _RAFT_MESSAGES = frozenset(_FIELDS)
 _ACKNOWLEDGEMENT = "next_node_idx"
@@ -173,6 +174,10 @@ def is_well_formed(message: Message) -> bool:
     for pair in (message.get("closed"), message.get("last")):
         if isinstance(pair, list) and not (len(pair) == 2 and type(pair[0]) is int and type(pair[1]) is int):
             return False
+    if "holders" in message and not (type(message["holders"]) is list and {*map(type, message["holders"])} == {str}):
+        return False
+    if "extension" in message and type(message["extension"]) is not float:
+        return False
     return "transmission" not in message and "serialized" not in message
 
 
@@ -353,6 +358,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._refusals: deque[str] = deque(maxlen=PEERS_MAX)
         self.acknowledged: dict[str, float] = {}
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
+        self.extensions: dict[str, float] = {}
+        """Per peer, the extension of its election timeout in that acknowledgment (`journal.raft.timeouts`)."""
 
     def attach(
         self,
@@ -461,9 +468,13 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Return a peer's region label, or "" if it has not connected since this node started."""
         return self._hellos[name].region if name in self._hellos else ""
 
+    def is_in_other_region(self, name: str) -> bool:
+        """Check whether a peer has connected since this node started, with another region label."""
+        return self.region_of(name) not in ("", self.region)
+
     def is_multi_region(self) -> bool:
         """Check whether a peer that has connected since this node started has another region label."""
-        return any(hello.region not in ("", self.region) for name, hello in self._hellos.items() if name in self._peers)
+        return any(map(self.is_in_other_region, self._peers))
 
     # ---- called by pysyncobj ----------------------------------------------------------------------------------------
 
@@ -509,7 +520,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             if message["type"] == _ACKNOWLEDGEMENT:
                 if term != self._term():
                     continue
-                self.acknowledged[name] = max(stamp, self.acknowledged.get(name, 0.0))
+                if stamp >= self.acknowledged.get(name, 0.0):
+                    self.acknowledged[name], self.extensions[name] = stamp, message.get("extension", 0.0)
             elif not self._admit(name, message):
                 continue
             self._answering = stamp

@@ -10,8 +10,8 @@ first.
 The leader responds once it is certain that it is still the leader: immediately if it holds the lease, otherwise when a
 majority has acknowledged a heartbeat sent after the request arrived (Raft §8, ReadIndex). It also waits until an entry
 of its own term is committed, because it does not know the commit index before then. The returned index covers every
-commit that may have been acknowledged to a client: the commit index or, with fast commit, the leader's last appended
-entry (architecture §4).
+commit that may have been acknowledged to a client: `Consensus.read_index`. The holder of a read lease answers in the
+same way, for itself and the other members of its region (`journal.reads.leases`).
 
 Requests are idempotent and may be retried. Every wait is rejected (57P03) after `read_timeout_seconds`, so a minority
 partition fails closed.
@@ -28,9 +28,9 @@ from journal.event import Outcome, Verdict
 from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Post
 from journal.raft.messages import ReadAnswer, ReadRequest
-
-ReadCallback = Callable[[Verdict | None], None]
-"""Receives None if the read may proceed, or a Verdict (such as NOT_LEADER) with the reason for rejecting it."""
+from journal.raft.timeouts import ROUND_TRIPS
+from journal.reads.in_flight import Accept, Entry
+from journal.reads.in_flight import ReadCallback as ReadCallback
 
 WAITERS_MAX = 100_000
 UNCONFIRMED_MAX = 10_000
@@ -43,6 +43,7 @@ SPACING_SECONDS = 0.001
 class _Waiter(NamedTuple):
     deadline: float
     callback: ReadCallback
+    accept: Accept | None
 
 
 class _Asked(NamedTuple):
@@ -64,10 +65,12 @@ class ReadBarriers:
     """Both sides of the ReadIndex protocol: the reading node's and the leader's.
 
     Args:
-        target: Returns the index that a reader must have applied. Used only on the leader.
-        applied: Returns the index applied on this node.
+        leased_index: Returns the index that a reader must have applied, or 0 if this node has no lease.
+        in_flight: Takes the term and index of an unapplied entry, and returns it if a reader can wait for it by key.
+        nearby_holder: Returns a member to ask instead of the leader, or None.
+        has_applied: Checks whether this node has applied the entry (term, index), or one that has replaced it.
         wake: Schedules a driver iteration.
-        timeout_seconds: Time after which a waiting read is rejected.
+        timeout_seconds: Time after which a waiting read is rejected. It is extended like the election timeout.
     """
 
     def __init__(
@@ -77,8 +80,10 @@ class ReadBarriers:
         consensus: Consensus,
         post: Post,
         *,
-        target: Callable[[], int],
-        applied: Callable[[], int],
+        leased_index: Callable[[], int],
+        in_flight: Callable[[int, int], Entry | None],
+        nearby_holder: Callable[[], str | None],
+        has_applied: Callable[[int, int], bool],
         wake: Callable[[], None],
         timeout_seconds: float,
     ) -> None:
@@ -86,8 +91,10 @@ class ReadBarriers:
         self._clock = clock
         self._consensus = consensus
         self._post = post
-        self._target = target
-        self._applied = applied
+        self._leased_index = leased_index
+        self._in_flight = in_flight
+        self._nearby_holder = nearby_holder
+        self._has_applied = has_applied
         self._wake = wake
         self._timeout = timeout_seconds
         self._collecting: list[_Waiter] = []
@@ -98,7 +105,7 @@ class ReadBarriers:
         # Start at the clock, so that a response meant for an earlier process of this node cannot match a new request.
         self._number = clock.wall_us()
         self._asks: asyncio.TimerHandle | None = None
-        self._waiting: list[tuple[int, list[_Waiter]]] = []
+        self._waiting: list[tuple[int, int, list[_Waiter]]] = []  # with the term and index that they wait for
         self._unconfirmed: list[_UnconfirmedRequest] = []
 
     @property
@@ -106,7 +113,7 @@ class ReadBarriers:
         """Return whether any local read or ReadIndex request is waiting."""
         return bool(self._collecting or self._asked or self._waiting or self._unconfirmed)
 
-    def request(self, callback: ReadCallback, *, for_client: bool = True) -> None:
+    def request(self, callback: ReadCallback, *, for_client: bool = True, accept: Accept | None = None) -> None:
         """Call `callback(None)` once this node has applied every commit that may have been acknowledged so far.
 
         The callback may run within this call. It receives a rejection verdict instead if too many reads are waiting or
@@ -114,18 +121,18 @@ class ReadBarriers:
 
         Args:
             for_client: False if the caller only checks whether strong reads are possible.
+            accept: Lets the barrier complete while commits are in flight.
         """
-        if self._consensus.may_answer():
-            target = self._target()
-            if self._applied() >= target:
+        if index := self._leased_index():
+            if self._has_applied(term := self._consensus.raftCurrentTerm, index):
                 callback(None)
             else:
-                self._waiting.append((target, [self._waiter(callback)]))
+                self._wait_for(term, index, [self._waiter(callback, accept)])
             return
         if len(self._collecting) >= WAITERS_MAX:
             callback(Verdict(Outcome.OVERLOADED, reason=f"{WAITERS_MAX} reads are waiting for the leader"))
             return
-        self._collecting.append(self._waiter(callback))
+        self._collecting.append(self._waiter(callback, accept))
         self._for_clients |= for_client
         self._ask_when_due()
 
@@ -140,7 +147,7 @@ class ReadBarriers:
         # A late response is still valid for the reads that were requested up to its number.
         known = [asked.waiter for asked in self._asked if asked.number <= number]
         self._asked = [asked for asked in self._asked if asked.number > number]
-        self._wait_for(answer.index, known)
+        self._wait_for(answer.term, answer.index, known)
         if self._collecting:
             self._ask_when_due()
         elif not self._asked:
@@ -150,13 +157,9 @@ class ReadBarriers:
         """Release the reads whose index has now been applied."""
         if not self._waiting:
             return
-        applied = self._applied()
         waiting, self._waiting = self._waiting, []
-        for index, waiters in waiting:
-            if index <= applied:
-                self._release(waiters)
-            else:
-                self._waiting.append((index, waiters))
+        for each in waiting:
+            self._wait_for(*each)
 
     def on_timer(self) -> None:
         """Reject the reads that have timed out, and resend requests that got no response."""
@@ -169,14 +172,20 @@ class ReadBarriers:
         if self._asked:
             self._expire([asked.waiter for asked in self._asked], now, refused)
             self._asked = [asked for asked in self._asked if asked.waiter.deadline > now]
-        self._waiting = [(index, left) for index, each in self._waiting if (left := self._expire(each, now, refused))]
+        consensus = self._consensus
+        # When a holder fails, the entries that it lacks are applied only after its lease has expired.
+        due = now - consensus.timing.election_max if consensus.holders or consensus.announced else now
+        self._waiting = [
+            (term, index, left) for term, index, each in self._waiting if (left := self._expire(each, due, refused))
+        ]
         for question in self._unconfirmed:
             if question.deadline <= now:
                 question.answer(0, "the leader could not confirm its leadership with a quorum")
         self._unconfirmed = [question for question in self._unconfirmed if question.deadline > now]
-        if (self._collecting or self._asked) and (not self._outstanding or now - self._asked_at > self._timeout / 4):
+        is_late = now - self._asked_at > self._timeout / 4 + consensus.timing.extension / ROUND_TRIPS
+        if (self._collecting or self._asked) and (not self._outstanding or is_late):
             self._outstanding.clear()  # assume that they were lost
-            self._ask()
+            self._ask(of_leader=True)
         self.check()
 
     def stop(self, reason: str) -> None:
@@ -188,7 +197,7 @@ class ReadBarriers:
         waiters = (
             self._collecting
             + [asked.waiter for asked in self._asked]
-            + [waiter for _, each in self._waiting for waiter in each]
+            + [waiter for _, _, each in self._waiting for waiter in each]
         )
         self._collecting, self._asked, self._waiting, self._unconfirmed = [], [], [], []
         for waiter in waiters:
@@ -213,33 +222,45 @@ class ReadBarriers:
         if self._collecting and len(self._outstanding) < OUTSTANDING_MAX:
             self._ask()
 
-    def _ask(self) -> None:
+    def _ask(self, *, of_leader: bool = False) -> None:
         self._number += 1
         self._asked_at = self._loop.time()
         consensus = self._consensus
         number = self._number
+        # The request of a read that is still waiting may have gone to a holder that has failed.
+        is_slow = self._asked and self._asked[0].waiter.deadline - self._asked_at < 0.75 * self._timeout_seconds
+        name = (None if of_leader or is_slow else self._nearby_holder()) or consensus.leader_name
         if consensus.is_leader:
-            self._confirm_leadership(lambda index, refused: self.on_response(ReadAnswer(number, index, refused)))
-        elif consensus.leader_name is None or not self._post(
-            consensus.leader_name, ReadRequest(number, self._for_clients)
-        ):
+            self._confirm_leadership(lambda index, refused: self.on_response(self._answer(number, index, refused)))
+        elif name is None or not self._post(name, ReadRequest(number, self._for_clients)):
             return
         self._outstanding.add(number)
         self._asked += [_Asked(number, waiter) for waiter in self._collecting]
         self._collecting = []
 
-    def _wait_for(self, index: int, waiters: list[_Waiter]) -> None:
-        if index <= self._applied():
+    def _wait_for(self, term: int, index: int, waiters: list[_Waiter]) -> None:
+        if self._has_applied(term, index):
             self._release(waiters)
-        elif waiters:
-            self._waiting.append((index, waiters))
+            return
+        if any(waiter.accept for waiter in waiters) and (entry := self._in_flight(term, index)) is not None:
+            for waiter in waiters:
+                if waiter.accept is not None:
+                    waiter.accept(entry)
+                    self._loop.call_soon(waiter.callback, None)
+            waiters = [waiter for waiter in waiters if waiter.accept is None]
+        if waiters:
+            self._waiting.append((term, index, waiters))
 
     def _release(self, waiters: list[_Waiter]) -> None:
         for waiter in waiters:
             self._loop.call_soon(waiter.callback, None)
 
-    def _waiter(self, callback: ReadCallback) -> _Waiter:
-        return _Waiter(self._loop.time() + self._timeout, callback)
+    @property
+    def _timeout_seconds(self) -> float:
+        return self._timeout + 2 * self._consensus.timing.extension
+
+    def _waiter(self, callback: ReadCallback, accept: Accept | None) -> _Waiter:
+        return _Waiter(self._loop.time() + self._timeout_seconds, callback, accept)
 
     def _expire(self, waiters: list[_Waiter], now: float, refused: Verdict) -> list[_Waiter]:
         if not waiters or waiters[0].deadline > now and len(waiters) == 1:
@@ -255,10 +276,10 @@ class ReadBarriers:
         """Handle a ReadIndex request from the peer `name`."""
 
         def answer(index: int, refused: str) -> None:
-            self._post(name, ReadAnswer(request.number, index, refused))
+            self._post(name, self._answer(request.number, index, refused))
 
-        if self._consensus.may_answer():
-            answer(self._target(), "")
+        if index := self._leased_index():
+            answer(index, "")
         elif not self._consensus.is_leader:
             answer(0, "this node is not the leader")
         elif len(self._unconfirmed) >= UNCONFIRMED_MAX:
@@ -271,6 +292,8 @@ class ReadBarriers:
 
         The driver calls this once per iteration.
         """
+        if self._waiting and self._consensus.announced:
+            self.progressed()  # An entry can arrive after the response that names it.
         if not self._unconfirmed:
             return
         questions = self._unconfirmed
@@ -281,13 +304,16 @@ class ReadBarriers:
         elif self._consensus.has_committed_in_term:
             confirmed = self._consensus.confirmed_since()
             self._unconfirmed = [question for question in questions if question.asked > confirmed]
-            target = self._target()
+            target = self._consensus.read_index
             for question in questions:
                 if question.asked <= confirmed:
                     question.answer(target, "")
 
+    def _answer(self, number: int, index: int, refused: str) -> ReadAnswer:
+        return ReadAnswer(number, index, refused, self._consensus.raftCurrentTerm)
+
     def _confirm_leadership(self, answer: Callable[[int, str], None]) -> None:
-        deadline = self._loop.time() + self._timeout
+        deadline = self._loop.time() + self._timeout_seconds
         self._unconfirmed.append(_UnconfirmedRequest(self._clock.monotonic(), deadline, answer))
         self._consensus.replication.send_heartbeats()
         self._wake()

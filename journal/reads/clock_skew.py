@@ -14,12 +14,9 @@ clocks, including its own, agree with it than disagree. If only two nodes are co
 their clocks. A clock that has not been compared with any other is not trusted, unless there is no other node. A clock
 without an error bound is neither trusted nor used as evidence.
 
-**Purpose.** Clock-based reads (`deploy.server.node.strong_reads`) miss acknowledged commits if the local clock is
-behind, or the leader's is ahead, by more than the bounds. They therefore require a trusted local clock, a leader's
-clock that agrees with it, and a closed timestamp no later than a correct clock could have issued (`may_read`). The last
-check is needed because closed timestamps from a leader whose clock was ahead persist after that clock is corrected. A
-leader that distrusts its clock publishes no closed timestamps (`may_close_timestamps`), and a node that distrusts its
-clock does not use it to time commit acknowledgments (`journal.runtime.applier`).
+**Purpose.** Strong reads do not depend on the time of day, but commit timestamps do, and with them AS OF reads and
+retention. A leader that distrusts its clock publishes no closed timestamps (`may_close_timestamps`), and the operator
+is warned. The probes also measure the round trips (`journal.raft.timeouts`).
 
 **Limitations.** The resolution is half a round trip: between regions 60 ms apart, an error below 30 ms may go
 undetected unless a closer member sees it. The error bounds come from the operator or the kernel. Skew within them is
@@ -29,6 +26,7 @@ not detected and is harmless.
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
@@ -48,6 +46,7 @@ RECOVERY_SECONDS = 2.0
 """How long a distrusted clock must agree with its peers before it is trusted again."""
 DRIFT = 500e-6
 """Maximum drift rate between two clocks (500 ppm), which the kernel assumes for an uncorrected clock."""
+_ROUND_TRIPS_COUNT = 5
 _READINGS_MAX = 4
 _READING_SECONDS_MAX = 50e-6
 _UNKNOWN = -1
@@ -95,7 +94,6 @@ class ClockSkewMonitor:
         error: Provides that clock's self-reported error bound.
         post: Sends a message to a peer; returns False if that is not possible now.
         peers: Returns the names of the other members.
-        lead_us: How far commit timestamps run ahead of the clock. The same on every node.
     """
 
     def __init__(
@@ -104,14 +102,12 @@ class ClockSkewMonitor:
         error: ClockErrorSource,
         post: Callable[[str, SideMessage], bool],
         peers: Callable[[], Collection[str]],
-        *,
-        lead_us: int = 0,
     ) -> None:
         self._clock = clock
         self._error = error
         self._post = post
         self._peers = peers
-        self._lead_us = lead_us
+        self._round_trips: dict[str, deque[float]] = {}
         self._number = 0
         self._asked: dict[str, _Asked] = {}
         self._samples: dict[str, _Sample] = {}
@@ -125,10 +121,7 @@ class ClockSkewMonitor:
 
     @property
     def trusted(self) -> bool:
-        """Return whether this node's clock is within its error bound, judging by the other members' clocks.
-
-        Hot path: called for every clock-based read.
-        """
+        """Return whether this node's clock is within its error bound, judging by the other members' clocks."""
         if abs(self._reading()[0] - self._basis_us) > ALLOWANCE_US:
             self.judge()  # the wall clock has just been stepped
         return self._trusted
@@ -146,32 +139,16 @@ class ClockSkewMonitor:
         """Return whether a leader may use this clock to promise that no later commit will have an earlier timestamp.
 
         Other nodes' reads rely on these promises (closed timestamps), so the peers' clocks must confirm this one. The
-        result is also True if this clock has no error bound, or only this one has. No client then uses clock-based
-        reads, and the closed timestamp keeps advancing for historical (AS OF) reads.
+        result is also True if this clock has no error bound, or only this one has. The closed timestamp then keeps
+        advancing for historical (AS OF) reads.
         """
         if self.trusted or self._error.error_us() is None:
             return True
         return bool(self._offsets) and all(each.bound_us is None for each in self._offsets.values())
 
-    def may_read(self, leader: str | None, closed_us: int) -> bool:
-        """Check whether a strong read may rely on clocks, instead of asking the leader, without missing a commit.
-
-        This requires that the peers' clocks confirm this node's clock, that the leader's clock agrees with it, and that
-        `closed_us` is no later than a correct clock could have issued.
-
-        Args:
-            leader: The leader's name; "" if this node is the leader; None if no leader is known.
-            closed_us: The timestamp up to which this node has every commit (its closed timestamp).
-        """
-        if not self.trusted or leader is None:
-            return False
-        ahead_us = self._lead_us + (self._error.error_us() or 0) + ALLOWANCE_US
-        if leader:
-            offset = self._offsets.get(leader)
-            if offset is None or not offset.agrees or offset.bound_us is None:
-                return False
-            ahead_us += offset.bound_us
-        return closed_us - self._clock.wall_us() <= ahead_us or not self._peers()
+    def round_trip_seconds(self, name: str) -> float:
+        """Return the shortest of the last few round trips to a peer, or 0 if none has been measured."""
+        return min(self._round_trips.get(name, [0.0]))
 
     def offset(self, name: str) -> ClockOffset | None:
         """Return the measured offset of a peer's clock, or None if there is no recent sample."""
@@ -187,6 +164,7 @@ class ClockSkewMonitor:
             if name not in peers:
                 self._samples.pop(name, None)
                 self._asked.pop(name, None)
+                self._round_trips.pop(name, None)
         for name in peers:
             asked = self._asked.get(name)
             if asked is None or now - asked.monotonic >= PROBE_SECONDS:
@@ -210,6 +188,7 @@ class ClockSkewMonitor:
         asked = self._asked.get(name)
         if asked is None or asked.number != answer.number:
             return  # a newer probe has already been sent
+        self._round_trips.setdefault(name, deque(maxlen=_ROUND_TRIPS_COUNT)).append(now - asked.monotonic)
         middle_us = (asked.monotonic + now) / 2 * 1e6
         bound_us = None if answer.error_us == _UNKNOWN else answer.error_us
         sample = _Sample(answer.wall_us - middle_us, (now - asked.monotonic) / 2 * 1e6, now, bound_us)
@@ -256,8 +235,7 @@ class ClockSkewMonitor:
             if others and not self._distrusted:
                 self._distrusted = True
                 logger.error(
-                    "this host's clock is no longer trusted, so clock-based reads will contact the leader: %s; "
-                    "the reported error bound is %.1f ms",
+                    "this host's clock is no longer trusted: %s; the reported error bound is %.1f ms",
                     ", ".join(f"offset of {name} is {self._offsets[name].offset_us / 1000:+.1f} ms" for name in others),
                     own_us / 1000,
                 )

@@ -29,10 +29,12 @@ from journal.errors import BorealError
 from journal.event import Event, Outcome, Proposal, Verdict, decode_proposal
 from journal.proposals.transaction_status import TransactionStatus
 from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
+from journal.reads.in_flight import Accept, Entry
 from journal.remote import messages
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
 from journal.remote.follower import EventsUnavailable as EventsUnavailable
 from journal.remote.follower import Follower
+from journal.remote.in_flight import InFlightCopy
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Confirmed, Status
 from journal.remote.shares import EVERYTHING, Interest
@@ -46,6 +48,7 @@ _OWN_REGION_SECONDS = 0.5
 
 _POLL_SECONDS = 0.005
 _BEHIND = Verdict(Outcome.NOT_LEADER, reason="this node is catching up with the journal")
+_Read = tuple[ReadCallback, Accept | None]
 
 logger = logging.getLogger(__name__)
 
@@ -78,8 +81,9 @@ class JournalClient:
         self._links = links = Links(endpoint, self.lifetime, members)
         self._follower = follower = Follower(endpoint, self.lifetime, links)
         self._commits = Commits(self.lifetime, links, follower, self.clock)
-        self._reads: list[ReadCallback] = []  # waiting for the next BARRIER request
+        self._reads: list[_Read] = []  # waiting for the next BARRIER request
         self._barriers_count = 0
+        self._copy: InFlightCopy | None = None
         self.propose, self.propose_large = self._commits.propose, self._commits.propose_large
         links.on_change, links.on_status, links.on_tick = self._on_change, follower.on_status, follower.on_tick
         endpoint.serve(messages.BARRIER, self._serve_barrier)
@@ -265,6 +269,10 @@ class JournalClient:
     async def _wait(self, position: int) -> bool:
         return await result_of(partial(self._follower.wait, position))
 
+    async def reaches(self, position: int, channel: Channel | None = None) -> bool:
+        """Wait for the position that a reply on `channel` has named. Return False if the events stop coming first."""
+        return self._follower.expect(channel, position) or await self._wait(position)
+
     def restage(self) -> None:
         """Unstage all rows that `early` has been given, and stage them again from each transaction's beginning."""
         self._follower.restage()
@@ -315,17 +323,19 @@ class JournalClient:
             status, position = await self._follower.ask(None, messages.RESOLVE, (txid, fences))
         except ConnectionError:
             return TransactionStatus.UNKNOWN
-        has_event = self._follower.expect(None, position) or await self._wait(position)
-        return status if has_event else TransactionStatus.UNKNOWN
+        return status if await self.reaches(position) else TransactionStatus.UNKNOWN
 
     # ---- strong reads -----------------------------------------------------------------------------------------------
 
-    def barrier(self, callback: ReadCallback) -> None:
+    def barrier(self, callback: ReadCallback, *, accept: Accept | None = None) -> None:
         """Call `callback(None)` once the subscriber has every commit that may have been acknowledged before this call.
 
         The reads of one event loop iteration share a request, and so do those that arrive within a millisecond while
         another is in flight. The callback receives a refusal instead if no member confirms the read, or this node does
         not catch up, within a few seconds. It never runs within this call.
+
+        Args:
+            accept: Lets the barrier complete while commits are in flight (`journal.reads.in_flight`).
         """
         loop = self.lifetime.loop
         if len(self._reads) >= WAITERS_MAX:
@@ -336,53 +346,78 @@ class JournalClient:
                 loop.call_later(SPACING_SECONDS, self._start_barrier, self._reads)
             else:
                 loop.call_soon(self._start_barrier, self._reads)
-        self._reads.append(callback)
+        self._reads.append((callback, accept))
 
     def _serve_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
         """Confirm the barrier of a follower below like a read of this node: by a request that has yet to be sent."""
         self.barrier(lambda refusal: reply(Confirmed(refusal, self.frontier.position, self._follower.closed_us)))
 
-    def _start_barrier(self, reads: list[ReadCallback]) -> None:
+    def _start_barrier(self, reads: list[_Read]) -> None:
         if reads is self._reads and reads:
             self._reads = []
             self._barriers_count += 1
             deadline = self.lifetime.loop.time() + LEADER_SECONDS_MAX
-            if (relay := self._links.relay) is None or (member := self._follower.channel) is None:
+            if (
+                (relay := self._links.relay) is None
+                or (member := self._follower.channel) is None
+                or self._by_key(reads)
+            ):
                 self._ask_barrier(reads, deadline)
             else:
                 done = partial(self._on_barrier, reads, deadline, member)
                 self._follower.relays.ask_barrier(relay, done, partial(self._ask_barrier, reads, deadline))
 
-    def _ask_barrier(self, reads: list[ReadCallback], deadline: float) -> None:
+    def _by_key(self, reads: list[_Read]) -> bool:
+        return self.status.has_holders and any(accept for _, accept in reads)
+
+    def _ask_barrier(self, reads: list[_Read], deadline: float) -> None:
         channel = self._follower.channel
-        if channel is not None:
-            channel.request(messages.BARRIER, 0, partial(self._on_barrier, reads, deadline, channel))
-            channel.flush()
+        done = partial(self._on_barrier, reads, deadline, channel)
+        if channel is None:
+            done(None)
+            return
+        if self._by_key(reads):
+            if (copy := self._copy) is None or copy.channel is not channel or copy.is_lost:
+                copy = self._copy = InFlightCopy(self, channel)
+            channel.request(messages.BARRIER_BY_KEY, copy.known, partial(done, copy=copy))
         else:
-            self._on_barrier(reads, deadline, None, None)
+            channel.request(messages.BARRIER, 0, done)
+        channel.flush()
 
     def _on_barrier(
-        self, reads: list[ReadCallback], deadline: float, channel: Channel | None, reply: Confirmed | None
+        self,
+        reads: list[_Read],
+        deadline: float,
+        channel: Channel | None,
+        reply: Confirmed | None,
+        copy: InFlightCopy | None = None,
     ) -> None:
         loop, links = self.lifetime.loop, self._links
-        reply = reply or Confirmed(Verdict(Outcome.NOT_LEADER, reason=links.problems))
+        if reply is None or (copy is not None and copy.is_lost):
+            reply = Confirmed(Verdict(Outcome.NOT_LEADER, reason=links.problems))
         refusal, position = reply.refusal, reply.position
         has_time = links.lost_ticks * TICK_SECONDS < LEADER_SECONDS_MAX and self.lifetime.running
         if refusal is not None and has_time and loop.time() < deadline:
             links.refresh()
             loop.call_later(RETRY_SECONDS, self._ask_barrier, reads, deadline)
             return
+        last = None if copy is None else copy.take(reply)
         self._barriers_count -= 1
         self._start_barrier(self._reads)
         if refusal is not None or self._follower.expect(channel, position, reply.closed_us):
-            self._release(reads, refusal)
+            self._release(reads, refusal, last)
         else:
             self._follower.wait(
-                position, lambda is_reached: self._release(reads, None if is_reached else _BEHIND), deadline
+                position, lambda is_reached: self._release(reads, None if is_reached else _BEHIND, last), deadline
             )
 
-    def _release(self, reads: list[ReadCallback], refusal: Verdict | None) -> None:
-        for callback in reads:
+    def _release(self, reads: list[_Read], refusal: Verdict | None, last: Entry | None) -> None:
+        for callback, accept in reads:
+            if last is not None and refusal is None:
+                if accept is None:
+                    last.owner.wait(last, callback)
+                    continue
+                accept(last)
             try:
                 callback(refusal)
             except Exception as error:

@@ -32,11 +32,17 @@ class Decided(msgspec.Struct, array_like=True, gc=False):
 
 
 class Confirmed(msgspec.Struct, array_like=True, gc=False):
-    """The position that a strong read must see and the timestamp that is closed there, or the reason for a refusal."""
+    """The position that a strong read must see and the timestamp that is closed there, or the reason for a refusal.
+
+    Attributes:
+        last, keys: The number of the last entry in flight, or 0, and the new keys (`journal.remote.in_flight`).
+    """
 
     refusal: Verdict | None
     position: int = 0
     closed_us: int = 0
+    last: int = 0
+    keys: list[bytes] = []
 
 
 class Status(msgspec.Struct, array_like=True):
@@ -50,6 +56,7 @@ class Status(msgspec.Struct, array_like=True):
         members: Each member with its region, or "" if that is not known yet.
         entry_bytes_max, transaction_bytes_max, bulk_keys_max: As in `journal.settings.ReplicaSettings`.
         member_formats: As in `journal.raft.transport`.
+        has_holders: Whether members hold read leases.
     """
 
     is_ready: bool
@@ -64,6 +71,7 @@ class Status(msgspec.Struct, array_like=True):
     transaction_bytes_max: int
     bulk_keys_max: int
     member_formats: dict[str, int]
+    has_holders: bool = False
 
 
 class Read(msgspec.Struct, array_like=True):
@@ -215,6 +223,10 @@ PROPOSE = Kind[Proposal, Decided]("propose")
 STAGE = Kind[list[Fragment], Decided]("journal.stage")  # COMMITTED once they are in the log
 ABANDON = Kind[int, None]("journal.abandon")  # transaction id
 RESOLVE = Kind[tuple[int, bool], tuple[TransactionStatus, int]]("journal.resolve")  # id, fences -> status, position
+
+# Answered by `journal.remote.in_flight`.
+BARRIER_BY_KEY = Kind[int, Confirmed]("barrier by key")  # the number of the last entry whose keys are known
+FINISHED = Kind[list[int], tuple[list[int], int]]("finished")  # numbers -> snapshots of the leading ones, position
 
 # Answered by `journal.remote.feed_server`, which sends the last four.
 COMMIT_TS = Kind[int, int]("journal.commit_ts")  # position -> commit timestamp, `REMOVED` or `ABSENT`

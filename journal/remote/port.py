@@ -24,6 +24,7 @@ from journal.raft.transport import Hello, Welcome
 from journal.reads.barriers import ReadCallback
 from journal.remote import messages
 from journal.remote.feed_server import FeedServer
+from journal.remote.in_flight import InFlightServer
 from journal.remote.log_server import LogServer
 from journal.remote.messages import Confirmed, Decided, Status
 from journal.runtime.replica import Replica
@@ -46,11 +47,7 @@ _LOST = Verdict(Outcome.NOT_LEADER, reason="the leader changed while the transac
 
 
 class MemberPort:
-    """Serves the clients of one started replica on its peer port. It ends with the replica.
-
-    Attributes:
-        confirm: Answers the clients' barriers. It can be replaced by a function that also uses clocks.
-    """
+    """Serves the clients of one started replica on its peer port. It ends with the replica."""
 
     def __init__(self, replica: Replica, endpoint: Endpoint) -> None:
         self._replica = replica
@@ -60,9 +57,9 @@ class MemberPort:
         self._tasks_count = 0
         self._is_confirmed = False
         self._probed_at = 0.0
-        self.confirm: Callable[[ReadCallback], None] = replica.reads.barrier
         self.feed = FeedServer(replica, endpoint, self._ask_quorum)
         LogServer(replica, endpoint)
+        InFlightServer(replica, endpoint, self._confirmed)
         endpoint.serve(messages.STATUS, self._on_status)
         endpoint.serve(messages.BARRIER, self._on_barrier)
         endpoint.serve(messages.PROPOSE, self._on_propose)
@@ -97,7 +94,7 @@ class MemberPort:
             return False
         if consensus.is_leader:
             return consensus.has_lease
-        return consensus.leader_name is not None and consensus.silence_seconds < replica.settings.election_seconds_min
+        return consensus.leader_name is not None and consensus.silence_seconds < consensus.timing.election_min
 
     def _on_status(self, channel: Channel, _: int, reply: Reply) -> None:
         # A barrier shows whether this member keeps up with the leader. One that is made for clients also has new
@@ -135,19 +132,17 @@ class MemberPort:
             settings.transaction_bytes_max,
             settings.bulk_keys_max,
             transport.member_formats(),
+            replica.reads.has_holders,
         )
 
     def _closed_us(self) -> int:
         return self._replica.reads.closed_now_us() or 0
 
-    def _on_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
-        def confirmed(refusal: Verdict | None) -> None:
-            reply(Confirmed(refusal, self._machine.frontier.position, self._closed_us()))
+    def _confirmed(self, refusal: Verdict | None) -> Confirmed:
+        return Confirmed(refusal, self._machine.frontier.position, self._closed_us())
 
-        if self._is_alone():
-            confirmed(None)
-        else:
-            self.confirm(confirmed)
+    def _on_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
+        self._ask_quorum(lambda refusal: reply(self._confirmed(refusal)), for_client=True)
 
     # ---- proposals --------------------------------------------------------------------------------------------------
 

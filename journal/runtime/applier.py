@@ -29,6 +29,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from journal.event import Block, EntryKind, Fragment, Outcome, Verdict, decode_entry
 from journal.proposals.pending import Callback, Ordered
+from journal.reads.in_flight import InFlight
 from journal.runtime.core import Core
 
 ENTRIES_PER_ITERATION = 64
@@ -37,8 +38,6 @@ _USED_SECONDS = 1.0
 """How long a member stays active after a client has waited for it."""
 _BEHIND_SECONDS = 0.001
 """Delay before the event log is written. With one client, the write then overlaps the next COMMIT's replication."""
-_TIMER_US = 2000
-"""A generous bound on how early a timer may fire."""
 
 
 class Applier:
@@ -49,6 +48,7 @@ class Applier:
 
     Attributes:
         index, term: Raft index and term of the last applied entry.
+        in_flight: The entries after `index` that strong reads wait for by key. They all have the term `term`.
         used_at: Event loop time at which a client last waited for this member.
         is_suspended: True during catch-up, when events come from a feed and no entries are applied.
         on_answered: Called right after local proposers may have received verdicts, before any other work.
@@ -63,8 +63,6 @@ class Applier:
         self._loop = core.lifetime.loop
         self._settings = core.settings
         self._clock = core.clock
-        self._wall_clock = core.environment.clock
-        self._clock_watch = core.clock_watch
         self._log = core.log
         self._events = core.events
         self._machine = core.machine
@@ -77,7 +75,8 @@ class Applier:
         """The large event being published: (remaining parts, callbacks, verdict, transaction id)."""
         self._parts = 0
         self._writing_behind = False
-        self._lead_us = int(core.settings.commit_lead_ms * 1000)
+        self.in_flight = InFlight(self._loop, lambda: 3 * core.consensus.timing.election_max)
+        self._tracked = self.in_flight.entries
         self.used_at = -_USED_SECONDS
         self.index = index
         self.term = 0
@@ -127,8 +126,8 @@ class Applier:
                 ready.set_result(None)
             return
         limit = min(self._consensus.committed_index, self._log.durable_index)
-        if self._settings.fast_commit:
-            limit = self._fast_limit(limit)
+        if self._consensus.announced:
+            limit = max(limit, self._consensus.fast_commit_index())
         if self.index >= limit or self._large is not None:
             if not ready.done() and self._large is None:
                 self._become_ready(limit)
@@ -141,6 +140,8 @@ class Applier:
             is_fragment = self._apply_entry(index, queue.ordered.get(index))
             if self._large is None:
                 self.index = index
+                if self._tracked:
+                    self.in_flight.finish(self._machine.frontier.commit_ts)
                 ordered = queue.ordered.pop(index, None)
                 if ordered is not None and queue.group_commit is not None:
                     queue.group_commit.applied(self._loop.time() - ordered.since)
@@ -156,17 +157,6 @@ class Applier:
             self._lifetime.soon(self.apply)
         elif not ready.done():
             self._become_ready(limit)
-
-    def _fast_limit(self, limit: int) -> int:
-        """Return the apply limit extended by the fast commit rule.
-
-        With three voters, an entry of the leader's term that is durable on a follower is on two disks, because the
-        leader persists entries before sending them. The entry is therefore committed (DESIGN.md).
-        """
-        consensus = self._consensus
-        if len(consensus.voters) != 3 or not consensus.is_voter or consensus.is_leader:
-            return limit
-        return max(limit, min(consensus.matched_in_term, self._log.durable_index))
 
     def _become_ready(self, limit: int) -> None:
         """Complete the `ready` future if this node can serve.
@@ -212,11 +202,7 @@ class Applier:
             elif content.proposals:
                 verdicts = machine.apply(index, content.timestamp, content.proposals)
                 self._clock.observe(machine.frontier.commit_ts)
-                if self._lead_us:
-                    for callback, verdict in zip(callbacks, verdicts, strict=False):
-                        self.answer((callback,), verdict)
-                else:
-                    self._queue.deliver_verdicts(zip(callbacks, verdicts, strict=False))
+                self._queue.deliver_verdicts(zip(callbacks, verdicts, strict=False))
                 self._will_write_behind()
                 if self._forwarder.undecided:
                     for proposal, verdict in zip(content.proposals, verdicts, strict=True):
@@ -232,6 +218,7 @@ class Applier:
         it forwarded for an earlier term were never ordered.
         """
         self.term = term
+        self.in_flight.finish_all(self._machine.frontier.commit_ts, is_exact=True)  # They have been replaced.
         ordered = self._queue.ordered
         lost = [index for index, each in ordered.items() if each.term < term and index > self.index + 1]
         verdict = Verdict(Outcome.NOT_LEADER, reason="the log entry was replaced by a new leader")
@@ -242,6 +229,7 @@ class Applier:
     def continue_after(self, index: int, term: int) -> None:
         """Resume after entry `index`, up to which a feed has supplied all events."""
         self.index = index
+        self.in_flight.finish_all(self._machine.frontier.commit_ts, is_exact=False)
         ordered = self._queue.ordered
         unknown = Verdict(Outcome.UNKNOWN, reason="the leader changed")
         for each in [each for each in ordered if each <= index]:
@@ -263,6 +251,8 @@ class Applier:
         self._large = None
         self._will_write_behind()
         self.index += 1
+        if self._tracked:
+            self.in_flight.finish(self._machine.frontier.commit_ts)
         self._queue.ordered.pop(self.index, None)
         self._clock.observe(verdict.commit_ts)
         self.answer([*callbacks, *self._forwarder.take(txid)], verdict)
@@ -274,32 +264,8 @@ class Applier:
     # ---- verdicts ---------------------------------------------------------------------------------------------------
 
     def answer(self, callbacks: Iterable[Callback | None], verdict: Verdict) -> None:
-        """Deliver a verdict to the callbacks.
-
-        If commit timestamps are configured to run ahead of the clock (`commit_lead_ms`), delivery is delayed until the
-        clock has passed the commit timestamp.
-        """
-        if self._lead_us and verdict.commit_ts:
-            late_us = self._late_us(verdict.commit_ts)
-            if late_us > 0:
-                self._loop.call_later(late_us / 1e6, self._answer_late, list(callbacks), verdict)
-                return
+        """Deliver a verdict to the callbacks."""
         self._queue.deliver_verdicts((callback, verdict) for callback in callbacks)
-
-    def _late_us(self, commit_ts: int) -> int:
-        """Return how many microseconds to delay the acknowledgment of a commit (commit wait).
-
-        Commit timestamps run ahead of the clock. A reader that relies on the closed timestamp could miss a commit that
-        was acknowledged before its timestamp. A node that does not trust its clock waits for the whole lead on a timer.
-        """
-        return commit_ts - self._wall_clock.wall_us() if self._clock_watch.trusted else self._lead_us + _TIMER_US
-
-    def _answer_late(self, callbacks: list[Callback | None], verdict: Verdict) -> None:
-        """Deliver a delayed verdict. If the clock is trusted, check again, because the timer may have fired early."""
-        if self._clock_watch.trusted:
-            self.answer(callbacks, verdict)
-        else:
-            self._queue.deliver_verdicts((callback, verdict) for callback in callbacks)
 
     # ---- the event log ----------------------------------------------------------------------------------------------
 

@@ -145,11 +145,13 @@ class Driver:
         self._members.on_timer()
         self._queue.on_timer(horizon)
         self._reads.clock_watch.on_timer()
-        self._reads.on_timer()
+        self._reads.barriers.on_timer()
         is_alone = self._membership.is_alone
         if not is_alone:
             self._forwarder.expire(horizon)
-            self._transfer.on_timer()
+            self._reads.leases.renew()
+            self._reads.leases.compare_regions(self._applier.in_flight.waits_count)
+            self._transfer.on_timer(self._reads.leases.quieter)
         if self._keeper.due:
             self._keeper.begin()
         rarely = is_alone and self._lifetime.ready.done()
@@ -194,6 +196,7 @@ class Driver:
                 self._notification.end_round()
                 self._reads.barriers.check()
                 if self._transfer.holding:
+                    self._reads.leases.recall()
                     self._transfer.step()
             is_idle = applier.is_idle()
             if log.dirty:
@@ -283,8 +286,8 @@ class Driver:
             return
         try:
             self._release()
-            others_answer = len(self._consensus.voters) > 1 and not self._settings.fast_commit
-            if others_answer and not (self._woken or self._queue.waiting or self._queue.capacity_waiters):
+            queue = self._queue
+            if len(self._consensus.voters) > 1 and not (self._woken or queue.waiting or queue.capacity_waiters):
                 # Nothing has arrived that needs a tick. Only entries that peers persisted first can be applied now.
                 if not self._applier.is_idle():
                     self._applier.apply()

@@ -14,7 +14,7 @@ from pathlib import Path
 from journal import system
 from journal.configuration import split_host
 from journal.durable_files import fsync_directory
-from journal.environment import ClockErrorSource, ConnectionHandler, Environment
+from journal.environment import ConnectionHandler, Environment
 from journal.frames import PeerReader
 from journal.raft import listener
 
@@ -22,8 +22,8 @@ from journal.raft import listener
 class SystemClock:
     """The host's clocks."""
 
-    monotonic = staticmethod(time.monotonic)
-    """CLOCK_MONOTONIC in seconds. Hot path: called ten times per transaction, so it has no wrapper."""
+    monotonic = staticmethod(system.uptime_seconds)
+    """Leases depend on this clock. Hot path: called ten times per transaction, so it has no wrapper."""
 
     def wall_us(self) -> int:
         """Return the time in microseconds since the Unix epoch."""
@@ -252,11 +252,7 @@ class SystemNetwork:
         return reader, writer
 
 
-def real_environment(clock_error: ClockErrorSource | None = None) -> Environment:
-    """Return an `Environment` with the host's clock, random source, file system and TCP.
-
-    Args:
-        clock_error: Overrides the kernel's clock error bound.
-    """
+def real_environment() -> Environment:
+    """Return an `Environment` with the host's clock, random source, file system and TCP."""
     # A follower draws an election timeout for every leader message; SystemRandom would make a system call each time.
-    return Environment(SystemClock(), random.Random(), SystemDisk(), SystemNetwork(), clock_error or KernelClockError())
+    return Environment(SystemClock(), random.Random(), SystemDisk(), SystemNetwork(), KernelClockError())

@@ -15,6 +15,7 @@ from journal.proposals.pending import Callback, Waiting
 from journal.raft.identity import Identities, replaced_directory_message
 from journal.raft.leadership_transfer import TransferCallback
 from journal.raft.replication import Timing
+from journal.raft.timeouts import TimeoutExtension
 from journal.raft.transport import OwnMembership, TurnedAway
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
@@ -34,11 +35,12 @@ class _Change:
     wanted: Configuration
 
 
-def timing_of(settings: ReplicaSettings, *, is_alone: bool) -> Timing:
+def timing_of(settings: ReplicaSettings, extension: float = 0.0, promised: float = 0.0, *, is_alone: bool) -> Timing:
     """Return the heartbeat and election timing. A single voter can only elect itself, so its timeouts are minimal."""
     if is_alone:
         return Timing(0.001, 0.004, 0.005)
-    return Timing(settings.heartbeat_seconds, settings.election_seconds_min, settings.election_seconds_max)
+    low, high = settings.election_seconds_min + extension, settings.election_seconds_max + extension
+    return Timing(settings.heartbeat_seconds, low, high, extension, promised)
 
 
 class Members:
@@ -63,6 +65,8 @@ class Members:
         self._change: _Change | None = None
         self._turned_away: dict[str, TurnedAway] = {}
         self.identities = Identities(core.environment.disk, core.settings.directory, core.environment.clock.wall_us())
+        self._clock_watch = core.clock_watch
+        self._extension = TimeoutExtension(core.environment.disk, core.settings, core.environment.clock.monotonic)
         self.tick_seconds = 0.0
         self.retime()
 
@@ -78,9 +82,17 @@ class Members:
 
     def retime(self) -> None:
         """Adapt the Raft timing to the configuration. A single voter needs no election delay and no heartbeats."""
-        is_alone = self._membership.is_alone
-        self._consensus.retime(timing_of(self._settings, is_alone=is_alone))
+        is_alone, extension = self._membership.is_alone, self._extension
+        self._consensus.retime(
+            timing_of(self._settings, extension.seconds, extension.promised_seconds, is_alone=is_alone)
+        )
         self.tick_seconds = 0.002 if is_alone else self._settings.heartbeat_seconds / 4
+
+    def on_round_trip(self) -> None:
+        """Adapt the election timeout after a round trip has been measured."""
+        distant = filter(self._transport.is_in_other_region, self._consensus.voters)
+        if self._extension.follow(max(map(self._clock_watch.round_trip_seconds, distant), default=0.0)):
+            self.retime()
 
     # ---- changes ----------------------------------------------------------------------------------------------------
 

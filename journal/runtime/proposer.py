@@ -136,10 +136,12 @@ class Proposer:
         partitioned, and the result is the current time. Leader silence is counted in timer ticks, so that a process
         that was suspended reads its pending messages first. Call this exactly once per tick of `tick_seconds`.
         """
-        consensus, settings = self._consensus, self._settings
-        has_leader_contact = consensus.is_leader or consensus.silence_seconds < settings.election_seconds_min
+        consensus, settings, extension = self._consensus, self._settings, self._consensus.timing.extension
+        has_leader_contact = (
+            consensus.is_leader or consensus.silence_seconds < settings.election_seconds_min + extension
+        )
         self._silent_ticks = 0 if has_leader_contact else self._silent_ticks + 1
-        self._is_cut_off = self._silent_ticks * tick_seconds > _ELECTIONS * settings.election_seconds_max
+        self._is_cut_off = self._silent_ticks * tick_seconds > _ELECTIONS * (settings.election_seconds_max + extension)
         return self._loop.time() - (0.0 if self._is_cut_off else settings.unknown_after_seconds)
 
     # ---- large transactions -----------------------------------------------------------------------------------------

@@ -1,18 +1,21 @@
-"""Read consistency for one replica: strong reads, clock-based reads and the leader's closed timestamps.
+"""Read consistency for one replica: strong reads, read leases and the leader's closed timestamps.
 
-    strong read   is_current? ─▶ proceed; else barrier ─▶ the leader returns an index ─▶ applied locally
-    clock-based   wait_closed ─▶ the leader closes that timestamp ─▶ its entries are applied locally
+    is_current? ─▶ proceed; else barrier ─▶ a lease, or a member with one, gives an index ─▶ applied, or known by key
 
-See `journal.reads.barriers` and `journal.reads.closed_timestamp`, respectively.
+The parts are in `journal.reads`.
 """
 
 from __future__ import annotations
 
-from journal.event import Outcome, Verdict
+from collections import deque
+from collections.abc import Callable
+
+from journal.event import Block, EntryKind, Outcome, Proposal, Verdict, decode_entry
 from journal.histogram import Histogram
-from journal.raft.messages import Closed
-from journal.reads.barriers import ReadBarriers, ReadCallback
+from journal.reads.barriers import ReadBarriers
 from journal.reads.closed_timestamp import ClosedTimestamp
+from journal.reads.in_flight import ENTRIES_MAX, Accept, Entry, ReadCallback
+from journal.reads.leases import ReadLeases
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
 
@@ -22,7 +25,9 @@ class Reads:
 
     Attributes:
         barriers: Handles strong reads, both local ones and ReadIndex requests from peers.
-        closed: The closed timestamp and the reads that wait for it.
+        leases: The read leases that this member holds or has granted.
+        affects_all: Checks whether a proposal may change what a read returns other than through the keys that it reads.
+        closed: The closed timestamp.
         clock_watch: Checks this node's clock against the peers' clocks.
         lag: Histogram of the delay from an event's commit timestamp until it is applied on this node, by this host's
             clock. Events that are applied together give one sample, for the newest.
@@ -30,7 +35,6 @@ class Reads:
 
     def __init__(self, core: Core, applier: Applier) -> None:
         self._lifetime = core.lifetime
-        self._settings = core.settings
         self._clock = core.clock
         self._clock_error = core.environment.clock_error
         self._wall_us = core.environment.clock.wall_us
@@ -43,14 +47,21 @@ class Reads:
         self._membership = core.membership
         self._applier = applier
         self.clock_watch = core.clock_watch
-        self.closed = ClosedTimestamp(core.lifetime.loop, lambda: applier.index)
+        self.closed = ClosedTimestamp(lambda: applier.index)
+        self.leases = ReadLeases(core)
+        self.affects_all: Callable[[Proposal], bool] = lambda proposal: False
+        self._ordered = core.queue.ordered
+        self._awaited: deque[tuple[int, int]] = deque(maxlen=ENTRIES_MAX)
+        """(term, index) of the latest entries that all reads wait for."""
         self.barriers = ReadBarriers(
             core.lifetime.loop,
             core.environment.clock,
             core.consensus,
             core.transport.post,
-            target=self._target,
-            applied=lambda: applier.index,
+            leased_index=self.leased_index,
+            in_flight=self._in_flight,
+            nearby_holder=self._nearby_holder,
+            has_applied=lambda term, index: index <= applier.index or term < applier.term,
             wake=core.wake,
             timeout_seconds=core.settings.read_timeout_seconds,
         )
@@ -61,8 +72,7 @@ class Reads:
     def has_lease(self) -> bool:
         """Return whether this node holds the leader lease and has applied an entry of its own term.
 
-        It has then applied every commit that may have been acknowledged to a client: no other node can be the leader,
-        and everything that earlier leaders committed precedes that entry.
+        No other node can then be the leader. Followers may still have applied more; see `is_current`.
         """
         consensus = self._consensus
         return self._lifetime.running and consensus.has_lease and self._applier.term == consensus.raftCurrentTerm
@@ -74,22 +84,30 @@ class Reads:
         If so, a `barrier` would complete immediately. Hot path: called for every client message that may start a
         transaction.
         """
-        consensus = self._consensus
-        return (
-            self._lifetime.running
-            and consensus.may_answer()
-            and self._applier.index >= (self._target() if self._settings.fast_commit else consensus.committed_index)
-        )
+        self.leases.reads_count += 1
+        consensus = self._consensus  # Hot path: `leased_index`, inlined
+        index = consensus.read_index if consensus.may_answer() else self.leases.read_index()
+        return 0 < index <= self._applier.index and self._lifetime.running
 
-    def barrier(self, callback: ReadCallback, *, for_client: bool = True) -> None:
+    @property
+    def has_holders(self) -> bool:
+        """Check whether members hold read leases, so that a commit can be visible elsewhere long before it is here."""
+        return bool(self._consensus.holders or self._consensus.announced)
+
+    def leased_index(self) -> int:
+        """Return the Raft index that a strong read must see, or 0 if this node has no lease of either kind."""
+        return self._consensus.read_index if self._consensus.may_answer() else self.leases.read_index()
+
+    def barrier(self, callback: ReadCallback, *, for_client: bool = True, accept: Accept | None = None) -> None:
         """Call `callback` once this node has applied every commit that may have been acknowledged before this call.
 
-        On a leader that holds the lease and has applied everything, `callback(None)` may run within this call.
-        Elsewhere it costs one round trip to the leader, shared by all waiting reads. If no leader with a quorum is
+        On a node that holds a lease and has applied everything, `callback(None)` may run within this call.
+        Elsewhere it costs one round trip to such a node, shared by all waiting reads. If no leader with a quorum is
         reachable, the callback receives a rejection verdict (SQLSTATE 57P03) within `read_timeout_seconds`.
 
         Args:
             for_client: False if the caller only checks whether strong reads are possible.
+            accept: Lets the barrier complete while commits are in flight (`journal.reads.in_flight`).
         """
         if not self._lifetime.running:
             callback(Verdict(Outcome.NOT_LEADER, reason="this node is stopping"))
@@ -98,17 +116,42 @@ class Reads:
         else:
             if for_client:
                 self._applier.mark_active()
-            self.barriers.request(callback, for_client=for_client)
+                self.leases.reads_count += 1
+            self.barriers.request(callback, for_client=for_client, accept=accept if self.has_holders else None)
 
-    def _target(self) -> int:
-        """Return the Raft index that a strong read must see.
+    def _nearby_holder(self) -> str | None:
+        """Return a connected member of this region that holds a read lease, or None."""
+        transport, announced = self._transport, self._consensus.announced
+        nearby = [name for name in announced[2] if transport.region_of(name) == transport.region] if announced else []
+        return next(filter(transport.is_connected, nearby), None)
 
-        With fast commit, a follower may acknowledge an entry to its client before the leader knows that it is
-        committed, so the target is the last appended entry.
-        """
-        return self._log.last_index if self._settings.fast_commit else self._consensus.committed_index
+    def _in_flight(self, term: int, index: int) -> Entry | None:
+        """Return the unapplied entry (term, index) if a read can wait by key for all entries up to it, or else None."""
+        applier, log, consensus = self._applier, self._log, self._consensus
+        if applier.is_suspended or applier.term != term or index > min(log.last_index, applier.index + ENTRIES_MAX):
+            return None
+        if log.term_of(index) != term or index <= max(consensus.committed_index, consensus.fast_commit_index()):
+            return None  # An entry that is known to be committed is about to be applied.
+        in_flight = applier.in_flight
+        for each in range(applier.index + len(in_flight.entries) + 1, index + 1):
+            proposals = self._proposals(term, each)
+            if any(one.catalog_changes or one.fragments or self.affects_all(one) for one in proposals):
+                self._awaited.append((term, each))
+            in_flight.add(each, [write[0] for one in proposals for write in one.writes])
+        while self._awaited and self._awaited[0] <= (term, applier.index):
+            self._awaited.popleft()
+        if self._awaited and self._awaited[0] <= (term, index):
+            return None
+        return in_flight.entries[index - applier.index - 1]
 
-    # ---- clock-based reads ------------------------------------------------------------------------------------------
+    def _proposals(self, term: int, index: int) -> list[Proposal]:
+        if (ordered := self._ordered.get(index)) is not None and ordered.term == term:
+            return ordered.proposals
+        entry = self._log.entry(index)[0]
+        content = None if entry[0] == EntryKind.FRAGMENT else decode_entry(entry)
+        return content.proposals if isinstance(content, Block) else []
+
+    # ---- closed timestamps ------------------------------------------------------------------------------------------
 
     @property
     def closed_us(self) -> int:
@@ -124,23 +167,12 @@ class Reads:
         if not self._lifetime.running:
             return None
         applier = self._applier
-        if not self.has_lease or (self._settings.fast_commit and not self._membership.is_alone):
+        if not self.has_lease:
             applier.mark_active()
             return self.closed.closed_us
         if applier.index < self._log.last_index or applier.is_publishing_large:
             return self._machine.frontier.commit_ts
         return self._clock.now_us()
-
-    def wait_closed(self, timestamp_us: int, callback: ReadCallback, timeout_seconds: float) -> None:
-        """Call `callback(None)` once this node has every commit up to `timestamp_us`.
-
-        After `timeout_seconds`, the callback receives a rejection verdict (SQLSTATE 57P03) instead.
-        """
-        if not self._lifetime.running:
-            callback(Verdict(Outcome.NOT_LEADER, reason="this node is stopping"))
-        else:
-            self._applier.mark_active()
-            self.closed.wait(timestamp_us, callback, timeout_seconds)
 
     @property
     def clock_error_us(self) -> int | None:
@@ -151,16 +183,6 @@ class Reads:
     def clock_trusted(self) -> bool:
         """Return whether this host's clock is within its error bound, judging by the other members' clocks."""
         return self.clock_watch.trusted
-
-    @property
-    def may_read_by_clock(self) -> bool:
-        """Return whether a strong read may rely on clocks, instead of asking the leader, without missing a commit.
-
-        This requires that the node is running, the peers' clocks confirm its clock, the leader's clock agrees with it,
-        and the closed timestamp is no later than a correct clock could have issued.
-        """
-        leader = "" if self._consensus.is_leader else self._consensus.leader_name
-        return self._lifetime.running and self.clock_watch.may_read(leader, self.closed.closed_us)
 
     # ---- publishing closed timestamps -------------------------------------------------------------------------------
 
@@ -175,20 +197,6 @@ class Reads:
         closed_us = self._clock.now_us()
         self.closed.promised(self._log.last_index, closed_us)
         return closed_us
-
-    def broadcast_closed_timestamps(self) -> None:
-        """Send followers a closed timestamp now and then every `closed_seconds`, while this node is the leader.
-
-        A closed timestamp promises that no later commit will have a timestamp at or before it. Heartbeats also carry
-        one.
-        """
-        if not self._lifetime.running:
-            return
-        if not self._membership.is_alone and (closed_us := self.close_time()):
-            message = Closed(self._consensus.raftCurrentTerm, self._log.last_index, closed_us)
-            for name in self._transport.nodes:
-                self._transport.post(name, message)
-        self._lifetime.loop.call_later(self._settings.closed_seconds, self.broadcast_closed_timestamps)
 
     def on_closed(self, index: int, closed_us: int) -> None:
         """Record the leader's promise that no event after Raft entry `index` has a commit timestamp <= `closed_us`."""
@@ -206,12 +214,7 @@ class Reads:
         self.barriers.progressed()
         self.closed.progressed()
 
-    def on_timer(self) -> None:
-        """Reject the reads that have timed out."""
-        self.barriers.on_timer()
-        self.closed.on_timer()
-
     def stop(self, reason: str) -> None:
-        """Reject all waiting reads with `reason`."""
+        """Reject all waiting reads with `reason`, and give back any read lease."""
         self.barriers.stop(reason)
-        self.closed.stop(reason)
+        self.leases.give_back()

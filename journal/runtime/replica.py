@@ -13,7 +13,7 @@ other calls to a component further down go through callback attributes that `Rep
 | `Consensus`     | Raft state; with it membership, transfer and forwarder    | `journal.raft`                 |
 | `ProposalQueue` | queued proposals; ordered proposals not yet applied       | `journal.proposals.queue`      |
 | `Applier`       | applied index and term; the large event being published   | `journal.runtime.applier`      |
-| `Reads`         | strong reads, closed timestamp, clock trust               | `journal.runtime.reads`      |
+| `Reads`         | strong reads, read leases, closed timestamp               | `journal.runtime.reads`      |
 | `Members`       | membership changes, directory identities                  | `journal.runtime.members`      |
 | `Histories`     | what the peers have committed; which of them differ       | `journal.runtime.histories`    |
 | `Proposer`      | partition detection; routes each proposal                 | `journal.runtime.proposer`    |
@@ -59,9 +59,12 @@ from journal.raft.messages import (
     Behind,
     ClockAnswer,
     ClockQuestion,
-    Closed,
     Forward,
     History,
+    LeaseGrant,
+    LeaseRecall,
+    LeaseRequest,
+    LeaseReturn,
     Note,
     ReadAnswer,
     ReadRequest,
@@ -128,7 +131,7 @@ class Replica:
         self._client_tls = client_tls
         self.name = settings.name
         self.transfers_at_stop = True
-        self.clock = HybridClock(environment.clock, lead_us=int(settings.commit_lead_ms * 1000))
+        self.clock = HybridClock(environment.clock)
         self.space = FreeSpace(settings.name, environment.clock.monotonic)
         self.on_note: Callable[[bytes], object] = lambda data: None
         self.lifetime = Lifetime(environment.clock.monotonic, self._on_failure)
@@ -155,8 +158,6 @@ class Replica:
         lifetime.running = True
         self.consensus.abstains = joins
         self.driver.on_timer()
-        if settings.closed_seconds:
-            self.reads.broadcast_closed_timestamps()
         if joins or found.mark is CatchUpMarker.BEHIND:
             self.feeds.catch_up(joins)
         await lifetime.ready
@@ -198,7 +199,6 @@ class Replica:
             timing=timing_of(settings, is_alone=not self._peers),
             entry_bytes_max=settings.entry_bytes_max,
             bytes_in_flight_max=settings.peer_bytes_in_flight_max,
-            sends_before_disk=not settings.fast_commit,
             stopped_at=settings.stopped_at,
         )
         if not base.members:
@@ -236,11 +236,7 @@ class Replica:
         transport, consensus, membership = self.transport, self.consensus, self.membership
         transfer, forwarder = self.transfer, self.forwarder
         clock_watch = ClockSkewMonitor(
-            environment.clock,
-            environment.clock_error,
-            transport.post,
-            peers=lambda: transport.nodes,
-            lead_us=int(settings.commit_lead_ms * 1000),
+            environment.clock, environment.clock_error, transport.post, peers=lambda: transport.nodes
         )
         self.queue = queue = ProposalQueue(
             lifetime.loop,
@@ -313,6 +309,11 @@ class Replica:
         applier.on_progress = self.reads.on_progress
         applier.start_compaction = self.keeper.begin
         applier.start_fsync = self.keeper.start_fsync
+        self.reads.leases.is_fit = self._stores_promptly
+
+    def _stores_promptly(self) -> bool:
+        is_slow = not self.driver.disk_is_idle and self.disks.is_slower(self.name, than=self.leader_name or "")
+        return not (is_slow or self.applier.is_suspended or self.transport.is_paused)
 
     def _reserve_ids(self, through_us: int) -> None:
         try:
@@ -536,12 +537,19 @@ class Replica:
         elif isinstance(message, Behind):
             if name == self.consensus.leader_name and message.first_index > self.applier.index:
                 self.feeds.catch_up(False)
-        elif isinstance(message, Closed):
-            self.consensus.closed_by(name, message.term, message.index, message.closed_us)
+        elif isinstance(message, LeaseRequest):
+            self.reads.leases.on_request(name, message)
+        elif isinstance(message, LeaseGrant):
+            self.reads.leases.on_grant(message)
+        elif isinstance(message, LeaseRecall):
+            self.reads.leases.give_back()
+        elif isinstance(message, LeaseReturn):
+            self.reads.leases.on_return(name, message)
         elif isinstance(message, ClockQuestion):
             self.reads.clock_watch.on_probe(name, message, self.disks.report_us(), self.space.measure())
         elif isinstance(message, ClockAnswer):
             self.reads.clock_watch.on_reply(name, message)
+            self.members.on_round_trip()
             self.disks.record(name, message.disk_us)
             self.space.record(name, message.room_bytes)
         elif isinstance(message, History):

@@ -102,6 +102,9 @@ def user_of(connected: socket.socket) -> int | None:
 
 # ── processes and clocks ──────────────────────────────────────────────────────────────────────────────────────────────
 
+uptime_seconds: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+"""A monotonic clock that, unlike `time.monotonic`, keeps counting while the machine is suspended."""
+
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS = 1, 4, 38
 _CAPABILITY_VERSION = 0x20080522
 _prctl = _libc.prctl

@@ -15,7 +15,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -91,6 +91,9 @@ def user_of(connected: socket.socket) -> int | None:
 
 
 # ── processes and clocks ──────────────────────────────────────────────────────────────────────────────────────────────
+
+uptime_seconds: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+"""On macOS this clock, unlike `time.monotonic`, keeps counting while the machine sleeps."""
 
 adjtimex: Callable[[Any], int] | None = None
 

@@ -1,4 +1,4 @@
-"""Command that rechecks a recorded history: `python -m tests.checker FILE [--bank TOTAL] [--no-inversions]`.
+"""Command that rechecks a recorded history: `python -m tests.checker FILE [--bank TOTAL]`.
 
 It prints the result and each anomaly with its explanation. The exit status is 0 if there are no anomalies, 1 if there
 are any, and 2 if the file is not a readable history. If the file contains journal events, the white-box proof runs as
@@ -19,10 +19,10 @@ from tests.checker.proof import prove
 from tests.checker.report import Report, merge
 
 
-def check_history(history: History, *, bank_total: int | None = None, inversions: bool = True) -> Report:
+def check_history(history: History, *, bank_total: int | None = None) -> Report:
     """Run every check that applies to a saved history and return the combined report."""
     if bank_total is None:
-        report = check(history.transactions, inversions=inversions)
+        report = check(history.transactions)
     else:
         accounts = {
             operation.key
@@ -32,7 +32,7 @@ def check_history(history: History, *, bank_total: int | None = None, inversions
         }
         report = check_bank(history.transactions, accounts, bank_total)
     if history.journal:
-        report = merge(report, prove(history.transactions, history.journal, inversions=inversions))
+        report = merge(report, prove(history.transactions, history.journal))
     return report
 
 
@@ -41,11 +41,10 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.checker", description="Check a recorded history.")
     parser.add_argument("file", type=Path, help="JSON lines, as history.save_history writes them")
     parser.add_argument("--bank", type=int, metavar="TOTAL", help="registers are balances that sum to TOTAL")
-    parser.add_argument("--no-inversions", action="store_true", help="reads of other sessions need not be monotonic")
     options = parser.parse_args(arguments)
     try:
         history = load_history(options.file)
-        report = check_history(history, bank_total=options.bank, inversions=not options.no_inversions)
+        report = check_history(history, bank_total=options.bank)
     except (MalformedHistory, OSError) as error:
         print(f"{options.file}: {error}", file=sys.stderr)
         return 2

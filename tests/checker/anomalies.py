@@ -25,13 +25,11 @@ from tests.checker.report import Findings, Report
 from tests.checker.statements import split_read_committed
 
 
-def check(transactions: Sequence[Transaction], *, inversions: bool = True) -> Report:
+def check(transactions: Sequence[Transaction]) -> Report:
     """Check a history of list-append and register transactions for anomalies.
 
     Args:
         transactions: The history, in any order.
-        inversions: Whether a strong read must also see data that a finished transaction of another session only *read*.
-            Linearizable reads do, but a read path may legitimately miss a write that is not yet acknowledged.
 
     Raises:
         MalformedHistory: The recorder violated the contract described in `history.py`.
@@ -47,7 +45,7 @@ def check(transactions: Sequence[Transaction], *, inversions: bool = True) -> Re
             check_recency(observations, versions, findings)
     dependencies = len(edges)
     edges += session_edges(observations)
-    StartCommitGraph(observations, edges, real_time_chain(observations, inversions=inversions)).check(findings)
+    StartCommitGraph(observations, edges, real_time_chain(observations)).check(findings)
     return findings.report(
         ("transactions", len(transactions)),
         ("counted as committed", sum(observations.counted)),

@@ -110,16 +110,13 @@ def session_edges(observations: Observations) -> list[Edge]:
     return edges
 
 
-def real_time_chain(observations: Observations, *, inversions: bool) -> RealTimeChain:
-    """Build the real-time order of the strong transactions that count as committed.
-
-    If `inversions` is False, a read-only transaction precedes no other transaction.
-    """
+def real_time_chain(observations: Observations) -> RealTimeChain:
+    """Build the real-time order of the strong transactions that count as committed."""
     transactions = observations.transactions
     strong = [index for index, one in enumerate(transactions) if observations.counted[index] and one.strong]
     begins = sorted(strong, key=lambda index: transactions[index].began_us)
     ends = sorted(
-        (index for index in strong if observations.acknowledged(index) and (inversions or transactions[index].writes)),
+        (index for index in strong if observations.acknowledged(index)),
         key=lambda index: transactions[index].ended_us,
     )
     entered: list[tuple[int, int]] = []

@@ -105,7 +105,6 @@ class ReadPath(enum.Enum):
 
     LOCAL = "local"
     INDEX = "index"
-    CLOCK = "clock"
     AS_OF = "as-of"
 
 

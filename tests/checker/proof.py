@@ -70,20 +70,16 @@ def prove_journal(
     events: Sequence[Event],
     decode: Decoder,
     initial: Mapping[Key, Content] | None = None,
-    *,
-    inversions: bool = True,
 ) -> Report:
-    """Check all six points against raw event log events. For `initial` and `inversions`, see `prove`."""
+    """Check all six points against raw event log events. For `initial`, see `prove`."""
     journal = decode_events(events, decode)
-    return merge(check_chain(events), prove(transactions, journal, initial, inversions=inversions))
+    return merge(check_chain(events), prove(transactions, journal, initial))
 
 
 def prove(
     transactions: Sequence[Transaction],
     journal: Sequence[JournalEvent],
     initial: Mapping[Key, Content] | None = None,
-    *,
-    inversions: bool = True,
 ) -> Report:
     """Check a recorded history against decoded events, covering every point except the hash chain.
 
@@ -91,9 +87,8 @@ def prove(
         transactions: The history, in any order.
         journal: All events, in order.
         initial: The contents of keys before the first event, if `journal` does not start at position 1.
-        inversions: See `anomalies.check`.
     """
-    return _Proof(split_read_committed(transactions), journal, initial or {}).run(inversions)
+    return _Proof(split_read_committed(transactions), journal, initial or {}).run()
 
 
 class _Proof:
@@ -114,7 +109,7 @@ class _Proof:
             ("events", "reads compared", "write sets compared", "transactions found in the journal", "unidentified"), 0
         )
 
-    def run(self, inversions: bool) -> Report:
+    def run(self) -> Report:
         """Run all checks and return the report."""
         self._examined["events"] = len(self._journal)
         self._check_order()
@@ -122,7 +117,7 @@ class _Proof:
         self._check_presence()
         self._check_overlap()
         self._replay()
-        self._check_recency(inversions)
+        self._check_recency()
         return self._findings.report(*self._examined.items())
 
     # Point 4.
@@ -342,12 +337,12 @@ class _Proof:
 
     # Point 5.
 
-    def _check_recency(self, inversions: bool) -> None:
+    def _check_recency(self) -> None:
         """Check that each strong snapshot covers all events that earlier transactions saw or committed.
 
         Sweep over begin times while tracking the highest event count observed by any finished transaction.
         """
-        shown = self._shown_at_end(inversions)
+        shown = self._shown_at_end()
         ends = sorted((self._transactions[index].ended_us, count, index) for index, (count, _) in shown.items())
         begins = sorted(
             (one.due_us, one.ended_us, index)
@@ -375,7 +370,7 @@ class _Proof:
             if after > session_due:
                 in_session[session] = (after, index)
 
-    def _shown_at_end(self, inversions: bool) -> dict[int, tuple[int, bool]]:
+    def _shown_at_end(self) -> dict[int, tuple[int, bool]]:
         """Map each acknowledged strong transaction to (event count, whether its commit sets that count).
 
         The count is the number of events that any later transaction must see.
@@ -385,7 +380,7 @@ class _Proof:
             if transaction.outcome is Outcome.COMMITTED and transaction.strong:
                 if index in self._event_of:
                     shown[index] = (self._event_of[index] + 1, True)
-                elif inversions and transaction.snapshot_us is not None:
+                elif transaction.snapshot_us is not None:
                     shown[index] = (self._visible(index), False)
         return shown
 

@@ -382,12 +382,11 @@ def test_as_of_read_of_old_data_is_not_an_anomaly() -> None:
     assert check(torn).names == {"G-single"}
 
 
-def test_read_inversions_can_be_allowed_but_not_stale_reads() -> None:
+def test_read_inversions_and_stale_reads_are_rejected() -> None:
     inversion = [t("a x 1", at=(0, 100)), t("r x [1]", at=(0, 10)), t("r x []", at=(20, 30))]
     assert not check(inversion).ok
-    assert check(inversion, inversions=False).ok
     stale = [t("a x 1", at=(0, 10)), t("r x []", at=(20, 30)), t("r x [1]", at=(20, 30))]
-    assert check(stale, inversions=False).names == {"stale read"}
+    assert check(stale).names == {"stale read"}
 
 
 def test_a_read_committed_statement_must_see_what_was_acknowledged_before_it_was_sent() -> None:

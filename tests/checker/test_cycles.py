@@ -88,7 +88,7 @@ def test_graph_deeper_than_the_recursion_limit_is_handled() -> None:
 @given(st.lists(st.tuples(st.integers(0, 12), st.integers(0, 8)), min_size=1, max_size=9))
 def test_real_time_chain_matches_real_time_order(times: list[tuple[int, int]]) -> None:
     history = [transaction("r x []", at=(began, began + length)) for began, length in times]
-    chain = real_time_chain(Observations(history, Findings(history)), inversions=True)
+    chain = real_time_chain(Observations(history, Findings(history)))
     reached = {(source, target) for source, entered in chain.entered for left, target in chain.left if entered <= left}
     assert reached == {
         (source, target)

@@ -137,11 +137,10 @@ def test_command_line_on_a_bad_run(tmp_path: Path, capsys: pytest.CaptureFixture
     assert "\nacknowledged but missing: T0" in said
 
 
-def test_command_line_allows_inversions(tmp_path: Path) -> None:
+def test_command_line_rejects_inversions(tmp_path: Path) -> None:
     inversion = History((t("a x 1", at=(0, 100)), t("r x [1]", at=(0, 10)), t("r x []", at=(20, 30))))
     save_history(inversion, tmp_path / "inversion.jsonl")
     assert main([str(tmp_path / "inversion.jsonl")]) == 1
-    assert main([str(tmp_path / "inversion.jsonl"), "--no-inversions"]) == 0
 
 
 def test_command_line_on_a_bank(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -228,11 +228,6 @@ def test_corrected_history_passes(case: str) -> None:
     assert report.ok, report
 
 
-def test_read_inversions_can_be_allowed() -> None:
-    case = CASES["5: a snapshot older than one that has been shown"]
-    assert prove(case.history, case.journal, inversions=False).ok
-
-
 def test_initial_contents_are_used_in_replay() -> None:
     history = [t("r x 5; r y [1]", snapshot=50), t("w x 6; a y 2", snapshot=50, txid=1)]
     journal = [event(7, 100, 1, x=6, y=(1, 2))]

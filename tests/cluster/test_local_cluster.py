@@ -59,12 +59,12 @@ def test_wan() -> None:
 
 
 def test_make_writes_node_configurations(tmp_path: Path) -> None:
-    made = LocalCluster.make(tmp_path, settings={"leader_preferred": "n1", "fast_commit": "true", "drain_seconds": "2"})
+    made = LocalCluster.make(tmp_path, settings={"leader_preferred": "n1", "heartbeat_ms": "50", "drain_seconds": "2"})
     configs = [load(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]
     assert [config.node.is_witness for config in configs] == [False, False, True]
     assert [config.node.peer_address[1] for config in configs] == [node.peer_port for node in made.nodes]
     assert all(
-        config.consensus.fast_commit
+        config.consensus.heartbeat_ms == 50
         and config.consensus.leader_preferred == "n1"
         and config.lifecycle.drain_seconds == 2
         for config in configs

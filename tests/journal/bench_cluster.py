@@ -82,7 +82,8 @@ async def main(directory: str) -> None:
         replicas: list[Replica] = []
         for peer in peers:
             settings = dataclasses.replace(
-                ReplicaSettings(name=peer.name, fast_commit=fast), directory=f"{directory}/{fast}-{peer.name}"
+                ReplicaSettings(name=peer.name, region=peer.name if fast else ""),
+                directory=f"{directory}/{fast}-{peer.name}",
             )
             others = [each for each in peers if each is not peer]
             replica = Replica(real_environment(), settings, address=(peer.host, peer.port), peers=others)

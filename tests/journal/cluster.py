@@ -104,7 +104,10 @@ class Gates(SystemNetwork):
 class Cluster:
     """Replicas over loopback, each with its own simulated disk."""
 
-    def __init__(self, founders: int = 3, total: int | None = None, **options: Any) -> None:
+    def __init__(
+        self, founders: int = 3, total: int | None = None, *, has_regions: bool = False, **options: Any
+    ) -> None:
+        self.has_regions = has_regions
         total = total or founders
         self.founders = founders
         self.witnesses: set[int] = set()
@@ -122,6 +125,7 @@ class Cluster:
         defaults: dict[str, Any] = {
             "node": number,
             "name": f"node-{number}",
+            "region": f"region-{number % 3}" if self.has_regions else "",
             "witness": number in self.witnesses,
             "directory": "/j",
             "raft_segment_bytes": 1 << 20,
@@ -171,7 +175,9 @@ class Cluster:
     async def followers(self) -> list[Replica]:
         while True:
             leader = await self.leader()
-            if all(replica.leader_name == leader.name for replica in self.replicas.values()):
+            voters = [each for each in self.replicas.values() if each.consensus.is_voter and not each.settings.witness]
+            have_leases = not self.has_regions or all(each.reads.leased_index() for each in voters)
+            if have_leases and all(replica.leader_name == leader.name for replica in self.replicas.values()):
                 return [replica for replica in self.replicas.values() if replica is not leader]
             await asyncio.sleep(0.01)
 

@@ -34,6 +34,7 @@ SYNCHRONIZATION_SECONDS_MAX = 1.0
 """Upper bound on fsync latency under any number of faults, so that pending fsyncs finish after the faults end."""
 
 EPOCH_US = 1_700_000_000_000_000
+REGIONS = ("north", "south", "west")
 
 REPLICA_SETTINGS = ReplicaSettings(
     directory="/journal",
@@ -406,9 +407,7 @@ class Cluster:
             "joining": node.joining,
             "witness": node.witness,
             "leader_preferred": shape.preferred,
-            "fast_commit": shape.fast_commit,
-            "commit_lead_ms": shape.commit_lead_ms,
-            "closed_seconds": shape.closed_seconds,
+            "region": REGIONS[self.nodes.index(node) % 3] if shape.has_regions else self.settings.region,
             "stopped_at": node.stopped_at,
         }
         return ReplicaSettings(**{**asdict(self.settings), **own})

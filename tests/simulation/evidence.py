@@ -43,8 +43,8 @@ def judge(history: History, events: Sequence[Event]) -> list[str]:
     unique = [_without_accounts(transaction) for transaction in transactions]
     initial: dict[Key, Content] = {_name(key): ACCOUNT_START for key in ACCOUNT_KEYS}
     reports = [
-        check(unique, inversions=False),
-        prove_journal(transactions, events, _decode, initial, inversions=False),
+        check(unique),
+        prove_journal(transactions, events, _decode, initial),
         check_bank(transactions, list(initial), TOTAL),
     ]
     history.examined.update(dict(entry for report in reports for entry in report.examined))

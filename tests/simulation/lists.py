@@ -150,6 +150,6 @@ class ListClient(SqlClient):
         await self._record(await self.connected(), [("SELECT id, elements FROM list", None)], Isolation.SNAPSHOT)
         if len(self._transactions[-1].operations) != LISTS:
             self._history.violation(f"{len(self._transactions[-1].operations)} lists are left")
-        report = check(self._transactions, inversions=False)
+        report = check(self._transactions)
         if not report.ok:
             self._history.violation(f"{', '.join(sorted(report.names))}: {report.anomalies[0]}")

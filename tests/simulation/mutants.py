@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -32,6 +33,8 @@ from journal.proposals.transaction_ids import IdMark
 from journal.raft.consensus import Consensus
 from journal.raft.membership import Membership
 from journal.raft.transport import PeerTransport
+from journal.reads.in_flight import InFlight
+from journal.reads.leases import ReadLeases
 from journal.runtime.driver import Driver
 from journal.runtime.members import Members
 from journal.value_chunks import PIECE, ChunkAssembler
@@ -50,6 +53,7 @@ RETURNS = Plan(pause_seconds=0.01, nodes_count=5, fault_pause_seconds=0.8, fault
 
 SLEEPS = Plan(pause_seconds=0.005, nodes_count=3, fault_pause_seconds=0.5, faults=("sleep",))
 AMBUSHES = Plan(pause_seconds=0.005, nodes_count=5, fault_pause_seconds=0.5, faults=("return_of_the_leader", "ambush"))
+LEASES = Plan(pause_seconds=0.01, nodes_count=3, has_regions=True, faults=("cut", "isolate", "slow_link", "transfer"))
 
 CHUNKED_VALUES = Plan(
     value_bytes=9000, pause_seconds=0.01, fault_pause_seconds=0.2, faults=("crash", "crash_all", "cut", "transfer")
@@ -386,6 +390,34 @@ def _keep_the_row(original: Callable[..., Any]) -> Callable[..., Any]:
     return take_row
 
 
+# ---- read leases -----------------------------------------------------------------------------------------------------
+
+
+def _returning(result: Callable[..., Any]) -> Replacement:
+    return lambda original: result
+
+
+def _with(name: str, value: Callable[..., Any]) -> Replacement:
+    """Make a method see another value of an attribute. `value` takes the method's arguments."""
+
+    def replacement(original: Callable[..., Any]) -> Callable[..., Any]:
+        def method(self: Any, *arguments: Any) -> Any:
+            with patch.object(self, name, value(self, *arguments)):
+                return original(self, *arguments)
+
+        return method
+
+    return replacement
+
+
+def _changed_grant(**fields: Any) -> Replacement:
+    return lambda original: lambda self, grant: original(self, msgspec.structs.replace(grant, **fields))
+
+
+def _of_leases(what: str, owner: object, method: str, replacement: Replacement, first_seed: int = 1) -> Mutant:
+    return Mutant(what, owner, method, replacement, 100, LEASES, first_seed)
+
+
 # ---- READ COMMITTED -------------------------------------------------------------------------------------------------
 
 
@@ -530,6 +562,38 @@ MUTANTS: dict[str, Mutant] = {
         100,
         first_seed=65,
     ),
+    "commit_without_holder": _of_leases(
+        "the leader commits what a holder lacks", Consensus, "_stored_by_holders", _returning(lambda self, index: index)
+    ),
+    "fast_commit_without_holder": _of_leases(
+        "a follower commits what a holder lacks",
+        Consensus,
+        "fast_commit_index",
+        _with("announced", lambda self: self.announced and (*self.announced[:2], [])),
+    ),
+    "leader_reads_committed": _of_leases(
+        "the leader's reads ignore fast commit", Consensus, "read_index", _returning(lambda self: self.committed_index)
+    ),
+    "holder_reads_granted": _of_leases(
+        "a holder's reads ignore its log",
+        ReadLeases,
+        "read_index",
+        _with("_log", lambda _: SimpleNamespace(durable_index=0)),
+    ),
+    "grant_without_index": _of_leases(
+        "a new holder ignores what was committed without it", ReadLeases, "on_grant", _changed_grant(index=1)
+    ),
+    "lease_too_long": _of_leases("a holder outstays its lease", ReadLeases, "on_grant", _changed_grant(seconds=1.0)),
+    "lease_from_grant": _of_leases(
+        "a lease counts from the arrival of its grant",
+        ReadLeases,
+        "on_grant",
+        _with("_asked_at", lambda self, grant: {grant.number: self._monotonic()}),
+    ),
+    "returned_lease_is_used": _of_leases(
+        "a holder keeps the lease that it has returned", ReadLeases, "give_back", _with("_held_until", lambda _: 0.0)
+    ),
+    "no_wait_by_key": _of_leases("a read does not wait for a commit of its key", InFlight, "last_writer", _nothing),
     "given_up_commits": Mutant(
         "what was said to have aborted can still commit",
         Adjudicator,

@@ -69,6 +69,7 @@ class Plan:
         draw_count_max: Maximum number of sequence values that one nextval() query fetches.
         value_bytes: The size of one value in each large transaction, or 0 to size it like the other values.
         region: The region of all nodes, which then share their row locks. If empty, each node keeps its own.
+        has_regions: Whether the members are in three regions with every seed.
         scale_out: Whether the members have no tables, and clients send SQL to stateless gateways.
         scenario: With `scale_out`, what to do instead of injecting faults. It gets a client of its own.
     """
@@ -83,6 +84,7 @@ class Plan:
     draw_count_max: int = 90
     value_bytes: int = 0
     region: str = ""
+    has_regions: bool = False
     scale_out: bool = False
     scenario: Callable[[ScaleOut, SqlClient], Awaitable[None]] | None = None
 
@@ -193,7 +195,7 @@ class _Run:
             loop,
             self._trace,
             self._problems.append,
-            shape,
+            replace(shape, has_regions=(shape.has_regions or plan.has_regions) and not plan.region),
             geographies=geographies,
             on_started=self._on_started,
             flood=self._flood,

@@ -197,7 +197,7 @@ class JournalClientNode(SimulatedNode):
         self.part, self.started = part, True
         self.cluster.trace(self.name, f"serves from position {part.position}")
 
-    def _barrier(self, barrier: Any, part: Client, callback: Any) -> None:
+    def _barrier(self, barrier: Any, part: Client, callback: Any, accept: Any = None) -> None:
         """Check that a barrier covers all that any member had applied, and so could have acknowledged, before it."""
         position = self._scale_out.position
 
@@ -206,7 +206,13 @@ class JournalClientNode(SimulatedNode):
                 self.cluster.unexpected(f"{self.name} passed a barrier without the earlier commit {position}")
             callback(refusal)
 
-        barrier(confirmed)
+        def accepted(last: Any) -> None:
+            nonlocal position
+            position = 0  # The checks of the clients' histories cover the rest.
+            self.cluster.count("barriers that left commits in flight")
+            accept(last)
+
+        barrier(confirmed, accept=accept and accepted)
 
     def _propose(self, propose: Any, view: StorageView, proposal: Proposal, callback: Any) -> None:
         """Check that a commit is answered only when this gateway has its event."""
@@ -359,7 +365,6 @@ class ScaleOut:
             members=tuple(MemberSetting(each.name, each.name, 1, each.witness) for each in self.cluster.members),
             peer_host=node.name,
             peer_port=1,
-            fast_commit=self.cluster.shape.fast_commit,
             retention_hours=self._chance.choice((0.2, 0.2, 1.0, 10.0)) / 3600,  # nodes need not agree on it
             **self._settings,
         )
@@ -388,7 +393,9 @@ class ScaleOut:
 
         log.fsync = noted_fsync  # type: ignore[method-assign]
         if not node.witness:
-            context = self.context(node, node.replica.environment, REGION, node.replica.lifetime.fail)
+            context = self.context(
+                node, node.replica.environment, node.replica.settings.region, node.replica.lifetime.fail
+            )
             context.spawn(self._run_member(node, Member(context)))
 
     async def _run_member(self, node: SimulatedNode, member: Member) -> None:

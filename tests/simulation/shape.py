@@ -18,7 +18,7 @@ class Shape:
         spares: The number of nodes that are not yet members. The operator may add them.
         witness: The name of the founding member that has only the journal role, or "".
         preferred: The name of the preferred leader, or "".
-        fast_commit, commit_lead_ms, closed_seconds: See `ReplicaSettings`.
+        has_regions: Whether the members are in three regions, so that they hold read leases.
         good_clocks: If True, the hosts' clocks stay accurate to milliseconds and report an error bound. If False, they
             have skew, drift and jumps, and no known bound.
     """
@@ -27,9 +27,7 @@ class Shape:
     spares: int = 0
     witness: str = ""
     preferred: str = ""
-    fast_commit: bool = False
-    commit_lead_ms: float = 0.0
-    closed_seconds: float = 0.0
+    has_regions: bool = False
     good_clocks: bool = False
 
     def __str__(self) -> str:
@@ -37,7 +35,7 @@ class Shape:
         parts += [f"witness {self.witness}"] if self.witness else []
         parts += ["a spare"] if self.spares else []
         parts += [f"{self.preferred} preferred"] if self.preferred else []
-        parts += [f"fast commit, lead {self.commit_lead_ms:.0f} ms"] if self.fast_commit else []
+        parts += ["three regions"] if self.has_regions else []
         return ", ".join(parts)
 
 
@@ -48,15 +46,12 @@ def draw(seed: int, voters: int = 0) -> Shape:
     names = [f"n{number + 1}" for number in range(voters)]
     good_clocks = chance.random() < 0.4
     witness = names[-1] if chance.random() < 0.25 else ""
-    fast_commit = voters == 3 and chance.random() < 0.4
+    has_regions = chance.random() < 0.4 if voters == 3 else seed % 2 == 0
     return Shape(
         voters=voters,
         spares=int(chance.random() < 0.2),
         witness=witness,
         preferred=chance.choice(names[:2]) if chance.random() < 0.25 else "",
-        fast_commit=fast_commit,
-        # An acknowledgment waits until its timestamp has passed, so use no lead if a clock may be a minute behind.
-        commit_lead_ms=chance.choice((0.0, 12.0)) if fast_commit and good_clocks else 0.0,
-        closed_seconds=chance.choice((0.0, 0.02)),
+        has_regions=has_regions,
         good_clocks=good_clocks,
     )

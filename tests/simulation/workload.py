@@ -22,14 +22,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
-from deploy.server.config import ConsensusSettings
 from deploy.server.node.strong_reads import ReplicaReads
 from frontend.errors import SqlError
+from journal.callbacks import result_of
 from journal.errors import NodeFatal
 from journal.event import LockStrength, Outcome, Proposal, Verdict, WriteKind
 from journal.proposals.transaction_status import TransactionStatus
+from journal.reads.in_flight import Entry
 from journal.runtime.replica import Replica
 from tests.checker.history import ReadPath
 from tests.simulation.cluster import SimulatedNode
@@ -84,14 +86,8 @@ class Client:
         self._unknown: Attempt | None = None
         self._session = node.incarnation * 1_000_000
         self._concurrent = False
-        self._reads = ReplicaReads(
-            self._replica.reads,
-            node.clock,
-            ConsensusSettings(
-                read_path=self._chance.choice(("auto", "index", "clock")), fast_commit=self._cluster.shape.fast_commit
-            ),
-            timeout_seconds=1.0,
-        )
+        self._reads = ReplicaReads(self._replica.reads)
+        self._replica.reads.affects_all = lambda proposal: False
 
     async def run(self) -> None:
         """Run transactions until `going` returns False."""
@@ -107,6 +103,8 @@ class Client:
         while self._going():
             await asyncio.sleep(self._chance.expovariate(1.0) * self._pause_seconds)
             await self._audit()
+            if self._reads.has_holders:
+                await self._read_by_key()
 
     async def flood(self, count: int) -> None:
         """Start `count` append transactions in quick succession without waiting for verdicts."""
@@ -149,6 +147,26 @@ class Client:
                 self._node.name, self._name, self._session_now(), path, began_us, self._now_us(), snapshot, reads
             )
         )
+
+    async def _read_by_key(self) -> None:
+        """Read a few keys while commits are in flight, and compare them with what any node had applied before."""
+        keys = self._chance.sample(ACCOUNT_KEYS, 2)
+        floor, accepted = self._newest_applied(), list[Entry]()
+        if await result_of(partial(self._reads.barrier, accept=accepted.append)) is not None or not accepted:
+            return
+        last, snapshot, found = accepted[0], self._rows.snapshot, []
+        in_flight = last.owner
+        for key in keys:
+            writer = in_flight.last_writer(key, key + b"\0", last)
+            if writer is not None and await result_of(partial(in_flight.wait, writer)) is not None:
+                return
+            applied = in_flight.snapshot if last.snapshot is None else last.snapshot
+            found.append(self._rows.get(key, max(snapshot, applied)))
+        if await result_of(partial(in_flight.wait, last)) is None and last.is_exact:
+            self._cluster.count("reads by key")
+            snapshot = max(snapshot, last.snapshot or 0)
+            if snapshot < floor or found != [self._rows.get(key, snapshot) for key in keys]:
+                self._history.violation(f"stale read by key at {self._name}: snapshot {snapshot}, {floor} was visible")
 
     async def _lock(self) -> None:
         attempt = await self._begin()
@@ -223,9 +241,14 @@ class Client:
 
     # ---- parts ------------------------------------------------------------------------------------------------------
 
+    def _newest_applied(self) -> int:
+        """Return the newest commit timestamp that a client of any node can have seen."""
+        applied = [node.replica.frontier.commit_ts for node in self._cluster.nodes if node.up and node.replica]
+        return max([self._history.newest_acknowledged, *applied])
+
     async def _strongly(self) -> ReadPath | None:
         """Wait until a strong read is possible and return its read path, or None if the read barrier fails."""
-        floor = self._history.newest_acknowledged
+        floor = self._newest_applied()
         path = ReadPath.LOCAL
         if self._reads.waits:
             path = ReadPath(self._reads.path)
@@ -237,7 +260,7 @@ class Client:
         if self._rows.snapshot < floor:
             self._history.violation(
                 f"stale strong read at {self._name}, by {path.value}: snapshot {self._rows.snapshot}, but {floor} was "
-                f"acknowledged before it began"
+                f"visible before it began"
             )
         return path
 

@@ -49,6 +49,7 @@ from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, Str
 from deploy.control.service.wake_file import JOBS_NAME, LAG_NAME, is_unfit, read_wake_time
 from frontend.errors import SqlError
 from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
+from journal import system
 from journal.proposals.transaction_ids import LEASED_NODES
 from journal.settings import AppliedBy
 
@@ -168,7 +169,7 @@ class Supervisor:
         self.on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
         self._held: frozenset[str] = frozenset()
         self._removed: dict[str, Cluster] = {}
-        self._others_stopped_at = time.monotonic()
+        self._others_stopped_at = system.uptime_seconds()
         self._stopped_at: dict[str, float] = {}  # of the nodes that may have run after `_others_stopped_at`
         self._scheduled = asyncio.Event()
         self._is_closed = False
@@ -518,7 +519,7 @@ class Supervisor:
         del self._processes[process.number]
         cluster.process = None
         if process.ready_at < math.inf or self._stopped_at.get(cluster.identifier) != math.inf:  # it has had the lock
-            self._stopped_at[cluster.identifier] = time.monotonic()
+            self._stopped_at[cluster.identifier] = system.uptime_seconds()
         if process.is_healthy:
             cluster.failures = 0
         if process.due_at is None:

@@ -519,14 +519,14 @@ METRICS: tuple[Metric, ...] = (
         _stored("rocksdb.estimate-num-keys"),
     ),
     gauge(
-        "boreal_reads_by_clock",
-        "1 if strong reads use the `clock` read path; 0 if they ask the leader or need no confirmation.",
-        _served(lambda services: services.backend.reads.path == "clock"),
+        "boreal_reads_local",
+        "1 if this node confirms strong reads by itself, as it does with the leader lease or a read lease.",
+        _served(lambda services: services.backend.reads.path == "local"),
     ),
     gauge(
         "boreal_clock_trusted",
         "1 if comparison with the other members' clocks shows that this host's clock is within its error bound.",
-        _served(lambda services: services.backend.reads.clock_trusted),
+        _replicated(lambda replica: replica.reads.clock_trusted),
     ),
     gauge(
         "boreal_clock_distrusted",

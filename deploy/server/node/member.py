@@ -43,7 +43,6 @@ from storage.view import WRITE_BUFFER_BYTES, StorageView
 
 if TYPE_CHECKING:
     from journal.channel import Endpoint
-    from journal.remote.port import MemberPort
 
 logger = logging.getLogger(__name__)
 
@@ -122,7 +121,7 @@ class Member(JournalPart):
             if self.view is not None:
                 self._serve_other_nodes(self.view)
         elif config.node.processes > 1 and self.view is not None:
-            endpoint, _ = self._serve_clients(self.view)
+            endpoint = self._serve_clients(self.view)
             endpoint.serve(OVERVIEW, lambda channel, _, reply: reply(Overview()))
             with naming("data_directory", config.node.data_directory):
                 await endpoint.listen(*config.node.peer_address)
@@ -131,7 +130,7 @@ class Member(JournalPart):
             f"{replayed} events replayed in {view_current - journal_opened:.2f} s"
         )
 
-    def _serve_clients(self, view: StorageView) -> tuple[Endpoint, MemberPort]:
+    def _serve_clients(self, view: StorageView) -> Endpoint:
         """Answer the requests that a gateway needs in order to start, to follow the journal and to commit."""
         from journal.remote.port import MemberPort  # a node that is alone needs neither
         from storage.ranges.system_view import serve_system_keys
@@ -141,7 +140,8 @@ class Member(JournalPart):
         self.gateway_services = GatewayServices(replica, endpoint)
         serve_system_keys(endpoint, view)
         endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(replica.report(has_majority=self.has_joined)))
-        return endpoint, MemberPort(replica, endpoint)
+        MemberPort(replica, endpoint)
+        return endpoint
 
     def _serve_other_nodes(self, view: StorageView) -> None:
         """Accept the channels of gateways and storage nodes on the peer port."""
@@ -150,13 +150,12 @@ class Member(JournalPart):
         from storage.ranges.transfer import RangeLender
 
         config, context, replica = self.config, self.context, self.replica
-        endpoint, port = self._serve_clients(view)
+        endpoint = self._serve_clients(view)
         limits = PlacementLimits(*(getattr(config.ranges, name) for name in PlacementLimits._fields))
         self.placer = Placer(
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
         )
-        self.reads = ReplicaReads(replica.reads, context.environment.clock, config.consensus, READ_SECONDS_MAX)
-        port.confirm = self.reads.confirm
+        self.reads = ReplicaReads(replica.reads)
         if config.node.has_all_tables:
             lender = RangeLender(endpoint, self.lifetime, context.directory / LOANS_NAME, lambda bounds: view)
             context.closing.push_async_callback(lender.close)
@@ -328,8 +327,5 @@ def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:
         election_seconds_min=config.consensus.election_ms / 1000,
         election_seconds_max=2 * config.consensus.election_ms / 1000,
         read_timeout_seconds=READ_SECONDS_MAX,
-        closed_seconds=config.consensus.closed_ms / 1000,
         leader_preferred=config.consensus.leader_preferred,
-        fast_commit=config.consensus.fast_commit,
-        commit_lead_ms=config.consensus.commit_lead_ms,
     )

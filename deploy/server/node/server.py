@@ -44,7 +44,7 @@ from deploy import VERSION
 from deploy.server.admin.api import SOCKET_NAME, Control
 from deploy.server.backup.status_file import read_record
 from deploy.server.certificates import certificate_expiry_times, names_in, peer_contexts, renew_peer_contexts
-from deploy.server.config import Config, ConfigError, ConsensusSettings, NodeSettings
+from deploy.server.config import Config, ConfigError, NodeSettings
 from deploy.server.data.checkpoints import Checkpoints
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.retention import Retention
@@ -84,7 +84,7 @@ from frontend.http import lazy_listener
 from frontend.wire.auth.admission import Authenticator
 from frontend.wire.tls import ServerTls
 from journal.configuration import split_host
-from journal.environment import Environment, FixedClockError, Network
+from journal.environment import Environment, Network
 from journal.errors import BorealError, NodeFatal
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica
@@ -146,7 +146,7 @@ class Node:
         )
         self._context = NodeContext(
             config,
-            environment or _environment(config.consensus, self._faults, network),
+            environment or _environment(self._faults, network),
             self._fail,
             hosted_as,
             local_gateway,
@@ -638,9 +638,9 @@ async def _check_ports(config: Config) -> None:
         server.close()
 
 
-def _environment(consensus: ConsensusSettings, faults: Faults | None, network: Network | None) -> Environment:
-    """Build the host's environment, with the configured clock error bound and any injected faults."""
-    environment = real_environment(FixedClockError(consensus.clock_error_us) if consensus.clock_error_us >= 0 else None)
+def _environment(faults: Faults | None, network: Network | None) -> Environment:
+    """Build the host's environment, with any injected faults."""
+    environment = real_environment()
     environment = dataclasses.replace(environment, network=network or environment.network)
     if faults is None:
         return environment

@@ -337,7 +337,7 @@ class SqlPart(ABC):
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
         if not reads.waits or (startup.authentication == "trust" and is_known and not self._is_single_node):
             return False
-        reads.barrier(lambda _: done())
+        reads.barrier(lambda _: done(), lambda _: None)  # No change of the catalog is left in flight.
         return True
 
     def logged_in(self) -> list[LoggedIn]:

@@ -110,6 +110,7 @@ def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
             f"COPY to or from {what} on the server", hint="Use COPY … FROM STDIN or TO STDOUT, or psql's \\copy."
         )
     if node.from_:
+        client.block.settle()  # It cannot be retried if it refers to a row that is in flight.
         count = yield from _copy_in(client, node)
     else:
         count = yield from _copy_out(client, node)

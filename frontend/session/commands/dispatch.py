@@ -110,7 +110,9 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     if isinstance(node, ast.Fetch | ast.Notify | ast.Prepare):  # other statements that do work wait in `Runner.execute`
         yield from client.throttle.wait()
     result: CommandResult
-    if (handler := HANDLERS.get(type(node))) is not None:
+    if (handler := HANDLERS.get(type(node))) is None or isinstance(node, ast.Listen | ast.Checkpoint):
+        client.block.settle()  # These statements use the storage view directly.
+    if handler is not None:
         begun = handler(client, node, arguments)
         result = begun if isinstance(begun, CommandResult) else (yield from begun)
     elif isinstance(node, concurrent_index.Concurrent) and concurrent_index.commits_itself(node):

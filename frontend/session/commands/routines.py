@@ -530,7 +530,7 @@ class SessionRoutines:
         for portal in [each for each in self._client.portals.by_name.values() if each.is_pinned and not each.held]:
             portal.rows, portal.held = self._run_command(portal.take(0)), True  # Its loop outlasts the transaction.
         modes = [(name, self._client.settings.show(name)[1]) for name in MODES] if chains else []
-        self.context.catch_up()  # for the snapshot of the next transaction
+        self.context.catch_up(by_key=False)  # for the snapshot of the next transaction
         block.statement.end_compound()
         self._is_top = False
         try:
@@ -600,7 +600,7 @@ class SessionRoutines:
     def _begin_statement(self) -> None:
         """Under READ COMMITTED, make the routine's next statement see every commit that has been acknowledged."""
         if self.context.services.backend.reads.waits and self._block.takes_snapshot:
-            self.context.catch_up()
+            self.context.catch_up(by_key=False)
         if not self._is_top:  # At the top, `Runner.execute` advances the snapshot.
             self._block.advance_nested(self.depth)
 
@@ -614,7 +614,7 @@ class SessionRoutines:
             state = self._runner.start(planned, values)
         elif writes or planned.uses_sequences:
             raise unsupported("a write by a function that checks a parameter")
-        elif self._client.view.store.is_remote or planned.bound.calls_routines:
+        elif self._client.view.store.is_remote or self._block.guard is not None or planned.bound.calls_routines:
             raise MustRetry
         else:
             state = ExecutionState(self._block.transaction or self._block.reader(), values, self.context)

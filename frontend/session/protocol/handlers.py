@@ -74,6 +74,7 @@ if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
     from frontend.services.node_state import Services
     from frontend.wire.session_contract import Connection
+    from journal.reads.in_flight import Accept
 
 BATCHES_MAX = 1000
 
@@ -206,6 +207,10 @@ class Session(Client):
             if batch is not None and batch.node is None and self._prepared.get(batch.prepared.name) is batch.prepared:
                 return True
         return wants_snapshot(self, kind, body)
+
+    def accept_in_flight(self) -> Accept | None:
+        """Return the `accept` argument for the read barrier that is about to start."""
+        return self.block.accept_in_flight()
 
     # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -41,7 +41,7 @@ _WITHOUT_SNAPSHOT = (
 
 def snapshot_shown(block: TransactionBlock) -> str:
     """Return the transaction's snapshot as a value for AS OF SYSTEM TIME, or "" if it has none yet."""
-    return str(block.transaction.snapshot) if block.transaction is not None else ""
+    return str(block.settle(block.transaction.snapshot)) if block.transaction is not None else ""
 
 
 def _unwrapped(node: ast.Statement) -> ast.Statement:

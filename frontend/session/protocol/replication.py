@@ -62,6 +62,9 @@ class ReplicationSession(Session):
             raise SqlError("0A000", "change streaming is not available on this node", severity="FATAL")
         super().__init__(connection, services, login)
 
+    def accept_in_flight(self) -> None:
+        """Make read barriers wait for all commits, because replication commands read the journal itself."""
+
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether this node must catch up with the latest commits before handling a message.
 

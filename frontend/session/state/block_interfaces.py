@@ -8,6 +8,7 @@ from typing import Protocol
 from frontend.evaluation.context import Context
 from frontend.session.state.block_state import Event
 from frontend.sql.ddl.draft import CatalogDraft, DraftMark
+from frontend.transaction.guarded_store import GuardedStore
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
 from journal.event import Provenance, Verdict
@@ -54,6 +55,7 @@ class Block(Protocol):
     temporary: TemporaryObjects | None
     newest: CurrentCatalog
     is_used: bool
+    guard: GuardedStore | None
 
     @property
     def savepoints(self) -> Sized: ...

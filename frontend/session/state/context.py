@@ -149,8 +149,11 @@ class SessionContext:
         self.connection.fresh_until = 0.0
         return postgres_now()
 
-    def catch_up(self) -> None:
+    def catch_up(self, *, by_key: bool = True) -> None:
         """Wait for a read barrier before a statement, unless it can share one (`frontend.evaluation.strong_reads`).
+
+        Args:
+            by_key: The caller takes a new snapshot before it reads, so commits may stay in flight.
 
         Raises:
             SqlError: 57P03 if this node cannot confirm that it has all commits.
@@ -167,7 +170,7 @@ class SessionContext:
             errors.append(error)
             pending.finish()
 
-        reads.barrier(done)
+        reads.barrier(done, self.block.accept_in_flight() if by_key and reads.has_holders else None)
         waiting.wait(pending)
         if errors[0] is not None:
             raise errors[0]

@@ -78,7 +78,9 @@ class DeferredConstraints:
         lock_count = len(transaction.buffer.locks)
         # Others may commit while a check waits for a row or for its lock.
         is_partial = transaction.lock_manager is not None and transaction.lock_manager.is_partial
-        may_be_stale = transaction.takes_locks and (is_partial or transaction.store.is_remote)
+        may_be_stale = transaction.takes_locks and (
+            is_partial or transaction.store.is_remote or block.guard is not None
+        )
         try:
             try:
                 yield from checks

@@ -118,6 +118,7 @@ class SessionSlots:
         Large events are written in the background. This waits for them, because reading the LSN earlier would force a
         blocking write of the whole event.
         """
+        self.context.block.settle()
         log = self.tail.log
         while log.large_behind:
             yield LARGE_WAIT_SECONDS

@@ -35,6 +35,7 @@ from frontend.session.state.savepoints import Savepoints
 from frontend.session.state.transaction_modes import PastTransaction, TransactionModes
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.dsql.transaction import StrictTransaction
+from frontend.transaction.guarded_store import GuardedStore
 from frontend.transaction.lock_requests import checks_for_locks
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.meter import Meter
@@ -42,7 +43,10 @@ from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects, own_versions
 from frontend.transaction.transaction import Transaction
 from journal.event import Verdict
+from journal.reads.in_flight import Accept, Entry
+from storage import waiting
 from storage.catalog.objects import Index
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -69,13 +73,15 @@ class TransactionBlock:
         is_historical: The client chose the snapshot freely, so the HISTORY privilege applies.
         exported: (database OID, journal position) of each snapshot that this transaction has exported.
         counts: Activity counters of all sessions in this database.
+        guard: The store of the session's transactions, once a read barrier has left commits in flight.
         meter: The session's CPU time and bytes read and written.
     """
 
     __slots__ = (
         "_services", "_reader", "_requester", "_settings", "_view", "commit", "constraints", "counts", "draft",
-        "exported", "is_historical", "is_reader_waiting", "is_used", "meter", "modes", "newest", "participants",
-        "savepoints", "session", "snapshot_catalog", "state", "statement", "suspended", "temporary", "transaction",
+        "exported", "guard", "is_historical", "is_reader_waiting", "is_used", "meter", "modes", "newest",
+        "participants", "savepoints", "session", "snapshot_catalog", "state", "statement", "suspended", "temporary",
+        "transaction",
     )  # fmt: skip
 
     def __init__(
@@ -97,6 +103,7 @@ class TransactionBlock:
         self.suspended: list[tuple[int, int, Catalog]] = []
         self.exported: tuple[tuple[int, int], ...] = ()
         self.is_used = self.is_historical = self.is_reader_waiting = False
+        self.guard: GuardedStore | None = None
         restorers: Restorers = {}
         modes = self.modes = TransactionModes(self, settings)
         participants = self.participants = Participants()
@@ -112,6 +119,8 @@ class TransactionBlock:
 
     def read_from(self, store: Store) -> None:
         """Set the store that future transactions read from."""
+        if self.guard is not None:
+            self.guard.inner, store = store, self.guard
         self._reader = Transaction(
             store, self._view.snapshot, self._services.backend.next_transaction_id, read_only=True, meter=self.meter
         )
@@ -236,6 +245,50 @@ class TransactionBlock:
     def newest_snapshot(self) -> int:
         """Return the snapshot that a transaction starting now would get."""
         return self._view.snapshot
+
+    # ── commits in flight ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def accept_in_flight(self) -> Accept | None:
+        """Prepare for a read barrier that may leave commits in flight, or return None if a snapshot is still in use."""
+        is_inside = self.statement.is_nested or self.statement.compounds or self.session.portals.oldest_snapshot
+        if is_inside or not (self.takes_snapshot and ENABLED.waits_by_key):
+            return None
+        if self.guard is not None:
+            self.guard.last = None
+        return self._accept
+
+    def _accept(self, last: Entry) -> None:
+        if self.guard is None:
+            self.guard = GuardedStore(self._reader.store, self)
+            self.read_from(self.guard.inner)
+        self.guard.last = last
+        if self.transaction is not None:
+            self.transaction.read_from(self.guard)
+
+    def settle(self, snapshot: int = 0) -> int:
+        """Wait for all commits in flight. Return what the transaction's `snapshot` stands for in the storage view.
+
+        Raises:
+            ReadFailed, WouldBlock, MustRetry: The wait has timed out, or the caller is not running as a task.
+        """
+        if self.guard is None or (self.transaction is not None and self.transaction.store is not self.guard):
+            return snapshot
+        return self.guard.settled(snapshot or (self.transaction or self._view).snapshot)
+
+    def wait_for_commit(self, pending: waiting.Pending) -> None:
+        """Wait for a commit in flight, on behalf of `guard`."""
+        self.session.context.routines.abandon_attempt()
+        waiting.wait(pending)
+
+    def note_read_at(self, snapshot: int) -> None:
+        """Keep a transaction with a fixed snapshot from conflicting with the commits that `guard` has included.
+
+        Under READ COMMITTED, the writes of earlier statements may really conflict with them, so `advance_snapshot` must
+        make this step.
+        """
+        transaction = self.transaction
+        if transaction is not None and transaction.store is self.guard and not transaction.is_read_committed:
+            transaction.snapshot = max(transaction.snapshot, snapshot)
 
     # ── changing the snapshot ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -409,6 +462,8 @@ class TransactionBlock:
             )
         else:
             self.current().snapshot = snapshot
+        if self.guard is not None:
+            self.current().read_from(self.guard.inner)
         self.snapshot_catalog = past if self.temporary is None else self.temporary.overlay(past)
 
     def current_draft(self) -> CatalogDraft:

@@ -43,6 +43,7 @@ from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
 from frontend.sql.compiler.triggers import NO_ACTION
+from frontend.sql.ddl.sequence_allocator import state_key
 from frontend.sql.ddl.table_parts.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan
@@ -124,6 +125,7 @@ class SessionInformation:
     @runs_in_node
     def control(self) -> JournalControlData:
         """Return the system identifier and the latest LSN, commit time and timeline of this node's journal."""
+        self._client.block.settle()
         log = self._written_log()
         return JournalControlData(
             self._client.services.options.system_identifier,
@@ -157,7 +159,7 @@ class SessionInformation:
         transaction = client.block.current()
         if transaction.serializable:
             transaction.reads.ranges.append(ALL_TABLES)
-        first, last = self.journal_span(wanted, transaction.snapshot)
+        first, last = self.journal_span(wanted, client.block.settle(transaction.snapshot))
         history = JournalScan(client.view, self.journal_records, client.context, wanted, columns)
         return history.batches(first, last, is_reversed=is_reversed)
 
@@ -168,7 +170,7 @@ class SessionInformation:
 
         def span(first_us: int, last_us: int) -> tuple[int, int]:
             wanted = JournalRange((0, 2**64), (0, 2**64), (first_us, last_us), None, None)
-            return self.journal_span(wanted, transaction.snapshot)
+            return self.journal_span(wanted, client.block.settle(transaction.snapshot))
 
         return undo_statements(client.view, self.journal_records, span, client.context, transaction, txid)
 
@@ -634,6 +636,8 @@ class SessionInformation:
         if transaction is None or sequence.oid not in transaction.catalog_changes:  # Sequences ignore snapshots.
             newest = self._client.block.newest_catalog.objects.get(sequence.oid)
             sequence = newest if isinstance(newest, Sequence) and not self._client.block.is_historical else sequence
+        if (guard := self._client.block.guard) is not None:
+            guard.get(state_key(sequence.oid, sequence.generation), self._client.view.snapshot)  # a reservation
         return self._client.services.sequences.position(sequence)[:2]
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:

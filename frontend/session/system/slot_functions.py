@@ -224,7 +224,7 @@ class SlotFunctions:
         block = self._client.block
         if block.savepoints:
             raise SqlError("25001", "cannot export a snapshot from a subtransaction")
-        position = position_after(self._session.tail.log, block.current().snapshot) - 1
+        position = position_after(self._session.tail.log, block.settle(block.current().snapshot)) - 1
         exported = self._session.database, position
         if not block.is_historical and exported not in block.exported:
             block.exported, block.is_used = (*block.exported[-EXPORTED_MAX:], exported), True

@@ -143,6 +143,15 @@ def state_row(sequence: Sequence, last: int, is_called: bool) -> tuple[bytes, by
     return state_key(sequence.oid, sequence.generation), _encode(StoredPosition(last, is_called))
 
 
+def is_reservation(proposal: Proposal) -> bool:
+    """Check whether a proposal only reserves a block of values, which leaves the blocks of other nodes valid."""
+    if len(proposal.writes) != 1 or len(proposal.locks) != 1:
+        return False
+    (key, value, _), (used, _) = proposal.writes[0], proposal.locks[0]
+    is_use = key.startswith(_PREFIX) and used[: -_KEY.size] == key and bool(value)
+    return is_use and _decode(value).epoch == _KEY.unpack(used[-_KEY.size :])[1]
+
+
 def usage_key(definition: Sequence, epoch: int) -> bytes:
     """Return the key that each reservation and setval locks while the sequence has this definition and epoch."""
     options = zlib.crc32(repr(_options(definition)).encode())

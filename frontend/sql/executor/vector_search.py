@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.sql.plan.physical import AccessPath
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
+from frontend.transaction.guarded_store import snapshot_for
 from storage.encoding import keys
 from storage.local.write_spill import SpilledWrites
 
@@ -116,12 +117,11 @@ class Search:
             count, count_max = max(count, breadth), min(count_max, int(setting("hnsw.max_scan_tuples") or 0))
         else:
             breadth, probes_max = int(setting("ivfflat.probes") or 0), int(setting("ivfflat.max_probes") or 0)
+        snapshot = snapshot_for(reader.store, storage, reader.snapshot)
         while wanted <= count_max:
             count = min(count, count_max)
             found: Candidates = yield from state.context.system.search_vectors(
-                Question(
-                    index.oid, index.index_id, storage, scan.metric, reader.snapshot, vector, count, breadth, probes_max
-                )
+                Question(index.oid, index.index_id, storage, scan.metric, snapshot, vector, count, breadth, probes_max)
             )
             start = 0
             while start < len(found.keys):

@@ -31,7 +31,6 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--no-witness", action="store_true", help="the last region is a full one, too")
     parser.add_argument("--gateways", type=int, default=0, help="stateless gateways in each region")
     parser.add_argument("--storage-nodes", type=int, default=0, help="in each region; the members then have no tables")
-    parser.add_argument("--read-path", choices=("local", "index", "clock"), default="local")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every node")
     parser.add_argument("--faults", default="", metavar="NAME,NAME", help="only these")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep all files in this new directory")
@@ -45,7 +44,6 @@ def main(arguments: list[str] | None = None) -> int:
         witness=not options.no_witness,
         gateways=options.gateways,
         storage_nodes=options.storage_nodes,
-        read_path=options.read_path,
         settings=dict(pair.split("=", 1) for pair in options.set),
         directory=options.keep,
     )

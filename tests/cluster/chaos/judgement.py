@@ -186,18 +186,18 @@ def _difference(name: str, reference: Sequence[Event], log: EventLog) -> str:
 
 
 def judge(
-    recorder: Recorder, events: Sequence[Event], decode: Decoder, generations: Sequence[int], *, inversions: bool
+    recorder: Recorder, events: Sequence[Event], decode: Decoder, generations: Sequence[int]
 ) -> tuple[list[tuple[str, Report]], tuple[JournalEvent, ...]]:
     """Run every checker. Return (name, report) for each, and the decoded journal that they checked."""
     journal = decode_events(events, decode)
     verdicts = [("hash chain", check_chain(events))]
     verdicts += [
-        (f"isolation of generation {number}", check(of_generation, inversions=inversions))
+        (f"isolation of generation {number}", check(of_generation))
         for number, of_generation in enumerate(_by_generation(recorder.keyed, generations), 1)
     ]
     accounts = [f"a{number}" for number in range(1, clients.ACCOUNTS + 1)]
     verdicts.append(("bank", check_bank(recorder.bank, accounts, clients.TOTAL)))
-    verdicts.append(("proof", prove([*recorder.keyed, *recorder.bank], journal, inversions=inversions)))
+    verdicts.append(("proof", prove([*recorder.keyed, *recorder.bank], journal)))
     return verdicts, journal
 
 

@@ -30,7 +30,6 @@ KEYED_CLIENTS, BANK_CLIENTS, PULSE_CLIENTS = 5, 5, 2
 PULSE_PAUSE_SECONDS = 0.005
 LAST_SECONDS = 2.0
 """How long the clients keep running against the recovered cluster after the last fault."""
-CLOCK_ERROR_US = 10_000
 RANGE_SETTINGS = {"range_bytes_max": str(256 << 10), "range_replicas": "1", "replica_lost_seconds": "6"}
 """With one replica in each region, two storage nodes per region are enough for ranges to move."""
 
@@ -46,8 +45,6 @@ class Plan:
         regions: Number of regions.
         witness: Whether one node is a witness.
         gateways, storage_nodes: How many of each a region has. With storage nodes, the members have no tables.
-        read_path: `local`, `index` or `clock`. With `clock`, injected skew stays within the configured clock error,
-            because the recency of reads depends on that bound.
         settings: Additional settings for every node.
         pause_seconds: Mean time between two transactions of a client.
         drawing_clients: Number of allocation clients (drawing.py) in addition to the sixteen.
@@ -64,7 +61,6 @@ class Plan:
     witness: bool = True
     gateways: int = 0
     storage_nodes: int = 0
-    read_path: str = "local"
     settings: dict[str, str] = field(default_factory=dict)
     pause_seconds: float = 0.03
     pgbench_rate: float = 15.0
@@ -114,8 +110,7 @@ class _Run:
         self._plan = plan
         self._directory = directory
         self._say = say
-        skew_us_max = CLOCK_ERROR_US * 9 // 10 if plan.read_path == "clock" else 5_000_000
-        self._kinds = [kind for kind in faults(skew_us_max) if not plan.kinds or kind.name in plan.kinds]
+        self._kinds = [kind for kind in faults() if not plan.kinds or kind.name in plan.kinds]
         unknown = set(plan.kinds) - {kind.name for kind in self._kinds}
         if unknown:
             raise ValueError(f"there are no faults {', '.join(sorted(unknown))}")
@@ -130,9 +125,6 @@ class _Run:
         """Start the cluster, run the workload with faults, stop the cluster and check the results."""
         plan = self._plan
         settings = {
-            "read_path": plan.read_path,
-            "journal_segment_bytes": str(64 << 10),
-            **({"clock_error_us": str(CLOCK_ERROR_US)} if plan.read_path == "clock" else {}),
             **(RANGE_SETTINGS if plan.storage_nodes else {}),
             **plan.settings,
         }
@@ -169,9 +161,7 @@ class _Run:
         began = time.monotonic()
         events, different = judgement.compare_logs(cluster, asked)
         self._problems += different
-        verdicts, journal = judgement.judge(
-            self._recorder, events, decode, self._keys.generations, inversions=plan.read_path != "clock"
-        )
+        verdicts, journal = judgement.judge(self._recorder, events, decode, self._keys.generations)
         self._problems += [f"{name}: {report}" for name, report in verdicts if not report.ok]
         self._problems += self._consumer.compare(events, decode)
         self._placement = ranges.count_changes(events)

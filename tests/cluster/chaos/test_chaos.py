@@ -71,11 +71,11 @@ def test_separate_roles() -> None:
     "plan",
     [
         Plan(seed=2, seconds=120, wan="12ms,62ms,60ms"),
-        Plan(seed=3, seconds=120, read_path="clock", settings={"fast_commit": "true"}),
-        Plan(seed=4, seconds=120, witness=False, settings={"fast_commit": "true"}),
+        Plan(seed=3, seconds=120, wan="80ms,20ms,90ms"),
+        Plan(seed=4, seconds=120, witness=False),
         Plan(seed=5, seconds=120, regions=5),
     ],
-    ids=["wide area", "by the clock", "three full", "five"],
+    ids=["wide area", "nearby witness", "three full", "five"],
 )
 def test_other_clusters(plan: Plan) -> None:
     passes(replace(plan, seed=plan.seed + SEED, seconds=plan.seconds if FUZZ else plan.seconds / 3))

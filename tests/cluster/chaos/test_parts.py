@@ -143,7 +143,7 @@ def test_an_acknowledged_transaction_that_is_missing_is_found(lost: bool) -> Non
     ]
     events = [event(1, 1, 5), *([] if lost else [event(2, 2, 5, 6)])]
     decode = judgement.Decoder({(7).to_bytes(4, "big") + b"\0\0": "l"})
-    verdicts, _ = judgement.judge(recorder, events, decode, [1], inversions=True)
+    verdicts, _ = judgement.judge(recorder, events, decode, [1])
     found = {name: verdict.names for name, verdict in verdicts}
     assert found["proof"] == ({"acknowledged but missing"} if lost else frozenset())
     assert not found["bank"]

@@ -728,7 +728,7 @@ class LaggingReads:
     """
 
     path = "index"
-    clock_trusted = False
+    has_holders = False
 
     def __init__(self, past: FakeAsOfContext, reached: int, error: SqlError | None = None) -> None:
         self.waits = True
@@ -738,7 +738,7 @@ class LaggingReads:
         self._error = error
         past.services.backend.reads = self
 
-    def barrier(self, done: BarrierDone) -> None:
+    def barrier(self, done: BarrierDone, accept: object = None) -> None:
         self.asked += 1
         self._done = done
 

@@ -38,13 +38,13 @@ class Barriers:
     """A StrongReads stub whose barriers are completed by the test."""
 
     path = "index"
-    clock_trusted = False
+    has_holders = False
 
     def __init__(self) -> None:
         self.waits = True
         self.asked: list[BarrierDone] = []
 
-    def barrier(self, done: BarrierDone) -> None:
+    def barrier(self, done: BarrierDone, accept: object = None) -> None:
         self.asked.append(done)
 
     def answer(self, error: SqlError | None = None) -> None:

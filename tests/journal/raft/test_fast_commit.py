@@ -9,6 +9,7 @@ Method: three replicas over loopback, with the followers' acknowledgments to the
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import patch
 
 from journal.event import Outcome, Verdict
 from journal.runtime.replica import Replica
@@ -61,7 +62,7 @@ def test_a_read_at_the_leader_waits_for_what_a_follower_has_acknowledged() -> No
         assert answers == [None, None]
         await cluster.agree(2)
 
-    three(work, fast_commit=True, read_timeout_seconds=2.0)
+    three(work, has_regions=True, read_timeout_seconds=2.0)
 
 
 def test_commit_acknowledged_by_a_follower_survives_a_leader_crash() -> None:
@@ -69,9 +70,11 @@ def test_commit_acknowledged_by_a_follower_survives_a_leader_crash() -> None:
         followers = await cluster.followers()
         leader = await cluster.leader()
         await cluster.commit(1)
-        hold_acknowledgements(followers[0])
         # The third member does not receive the entry.
         cluster.partition(cluster.number_of(followers[1]))
+        while list(leader.consensus.holders) != [followers[0].name]:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        hold_acknowledgements(followers[0])
         verdict = await asyncio.wait_for(followers[0].submit(put(2, 0, b"early")), 1)
         assert verdict.committed
         assert leader.frontier.position == 1
@@ -89,7 +92,7 @@ def test_commit_acknowledged_by_a_follower_survives_a_leader_crash() -> None:
         await cluster.commit(3)
         await cluster.agree(3)
 
-    three(work, fast_commit=True)
+    three(work, has_regions=True)
 
 
 def test_reads_race_commits_everywhere() -> None:
@@ -124,22 +127,7 @@ def test_reads_race_commits_everywhere() -> None:
         last = await cluster.commit(99_999)
         await cluster.agree(last.position)
 
-    three(work, fast_commit=True)
-
-
-def test_with_a_lead_the_acknowledgement_waits_until_its_timestamp_has_passed() -> None:
-    async def work(cluster: Cluster) -> None:
-        follower = (await cluster.followers())[0]
-        clock = follower.environment.clock
-        began = clock.wall_us()
-        verdict = await follower.submit(put(1, 0, b"a"))
-        assert verdict.commit_ts >= began + 50_000
-        assert clock.wall_us() >= verdict.commit_ts
-        # The closed timestamp also leads the clock, so the current time is closed without waiting.
-        await asyncio.sleep(0.1)
-        assert follower.reads.closed_us >= clock.wall_us()
-
-    three(work, fast_commit=True, commit_lead_ms=50.0, closed_seconds=0.005)
+    three(work, has_regions=True)
 
 
 def test_entry_of_an_older_term_is_not_fast_committed() -> None:
@@ -147,15 +135,11 @@ def test_entry_of_an_older_term_is_not_fast_committed() -> None:
         await cluster.commit(1)
         follower = (await cluster.followers())[0]
         consensus, log = follower.consensus, follower.log
-        consensus.matched_in_term = 0
-        consensus._SyncObj__raftCurrentTerm += 1  # as if the last entry were from the previous term
-        consensus._SyncObj__sendNextNodeIdx(
-            consensus._peers.nodes["node-0" if follower.name != "node-0" else "node-1"],
-            nextNodeIdx=log.last_index + 1,
-            success=True,
-        )
-        consensus._SyncObj__raftCurrentTerm -= 1
-        assert consensus.matched_in_term == 0
-        follower.transport._outbox.clear()
+        await cluster.agree(1)
+        term = consensus.raftCurrentTerm
+        for its_term, expected in ((term, log.last_index), (term + 1, 0)):
+            announced = its_term, log.last_index, [follower.name]
+            with patch.multiple(consensus, _SyncObj__raftCurrentTerm=its_term, announced=announced, committed_index=1):
+                assert consensus.fast_commit_index() == expected
 
-    three(work, fast_commit=True)
+    three(work, has_regions=True)

@@ -51,8 +51,8 @@ class HeldSynchronizer:
         self._real.close()
 
 
-@pytest.mark.parametrize("fast_commit", [False, True])
-def test_followers_write_while_the_leader_does(fast_commit: bool) -> None:
+@pytest.mark.parametrize("has_regions", [False, True])
+def test_followers_write_while_the_leader_does(has_regions: bool) -> None:
     async def work(cluster: Cluster) -> None:
         leader = await cluster.leader()
         followers = await cluster.followers()
@@ -64,7 +64,7 @@ def test_followers_write_while_the_leader_does(fast_commit: bool) -> None:
         await asyncio.sleep(0.1)
         last = leader.log.last_index
         assert last > leader.log.durable_index
-        assert [each.log.durable_index == last for each in followers] == [not fast_commit] * 2
+        assert [each.log.durable_index == last for each in followers] == [not has_regions] * 2
         # Two of three members may have the entry, but the leader does not commit before its own fsync.
         assert not verdicts
         assert {each.frontier.position for each in (leader, *followers)} == {1}
@@ -72,7 +72,7 @@ def test_followers_write_while_the_leader_does(fast_commit: bool) -> None:
         await cluster.agree(2)
         assert [each.committed for each in verdicts] == [True]
 
-    three(work, fast_commit=fast_commit)
+    three(work, has_regions=has_regions)
 
 
 def test_entry_lost_by_the_leader_survives_on_the_followers() -> None:

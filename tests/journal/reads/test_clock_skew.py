@@ -26,12 +26,12 @@ EPOCH_US = 1_700_000_000_000_000
 class World:
     """The simulated nodes, virtual time, and a queue of scheduled callbacks."""
 
-    def __init__(self, nodes: int = 3, *, there: float = 0.006, back: float = 0.006, lead_us: int = 0) -> None:
+    def __init__(self, nodes: int = 3, *, there: float = 0.006, back: float = 0.006) -> None:
         self.now = 100.0
         self._due: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = count()
         self.there, self.back = there, back
-        self.nodes = {f"n{number}": Node(self, f"n{number}", lead_us) for number in range(1, nodes + 1)}
+        self.nodes = {f"n{number}": Node(self, f"n{number}") for number in range(1, nodes + 1)}
         for node in self.nodes.values():
             node.start()
 
@@ -52,13 +52,13 @@ class World:
 class Node:
     """A simulated host with a clock and a clock skew monitor."""
 
-    def __init__(self, world: World, name: str, lead_us: int) -> None:
+    def __init__(self, world: World, name: str) -> None:
         self.world, self.name = world, name
         self.offset_us = 0
         self.bound_us: int | None = BOUND_US
         self.reachable = True
         self._boot = 1000.0 * int(name[1:])
-        self.watch = ClockSkewMonitor(self, self, self._post, self._peers, lead_us=lead_us)
+        self.watch = ClockSkewMonitor(self, self, self._post, self._peers)
 
     def start(self) -> None:
         self.watch.on_timer()
@@ -107,7 +107,6 @@ def test_single_node_trusts_its_clock() -> None:
     watch = world.nodes["n1"].watch
     assert watch.trusted
     assert watch.may_close_timestamps
-    assert watch.may_read("", 0)
 
 
 @pytest.mark.parametrize(("there", "back"), [(0.006, 0.006), (0.001, 0.02), (0.03, 0.0001)])
@@ -137,9 +136,6 @@ def test_stepped_clock_among_three_is_distrusted_immediately(skew_us: int, caplo
         assert len(caplog.records) == 1
         assert f"offset of n1 is {-skew_us / 1000:+.1f} ms" in caplog.text
         assert not wrong.watch.may_close_timestamps
-        assert not wrong.watch.may_read("n1", 0)
-        assert not world.nodes["n1"].watch.may_read("n2", 0)  # n1 does not rely on closed timestamps from n2
-        assert world.nodes["n1"].watch.may_read("n3", 0)
         wrong.offset_us = 0
         assert not wrong.watch.trusted
         world.run(RECOVERY_SECONDS + 2 * PROBE_SECONDS)
@@ -178,7 +174,6 @@ def test_clocks_without_an_error_bound_are_ignored() -> None:
     world.run(2)
     assert world.trusting() == ["n1", "n2"]
     assert world.nodes["n3"].watch.may_close_timestamps
-    assert not world.nodes["n1"].watch.may_read("n3", 0)
     world.nodes["n2"].bound_us = None
     world.run(2)
     only = world.nodes["n1"].watch
@@ -199,14 +194,8 @@ def test_isolated_node_stops_trusting_its_clock() -> None:
     assert world.trusting() == ["n1", "n2", "n3"]
 
 
-def test_closed_timestamp_in_the_future_is_not_used_for_reads() -> None:
-    lead_us = 12_000
-    world = World(lead_us=lead_us)
+def test_round_trip() -> None:
+    world = World(there=0.01, back=0.03)
+    assert world.nodes["n1"].watch.round_trip_seconds("n2") == 0
     world.run(2)
-    watch, now_us = world.nodes["n1"].watch, world.nodes["n1"].wall_us()
-    assert watch.may_read("n2", now_us + lead_us + 2 * BOUND_US)
-    assert not watch.may_read("n2", now_us + lead_us + 2 * BOUND_US + 1_000)
-    assert not watch.may_read("", now_us + lead_us + BOUND_US + 1_000)
-    assert not watch.may_read(None, now_us)
-    world.run(0.01)
-    assert watch.may_read("n2", now_us + lead_us + 2 * BOUND_US + 1_000)
+    assert world.nodes["n1"].watch.round_trip_seconds("n2") == pytest.approx(0.04, abs=0.005)

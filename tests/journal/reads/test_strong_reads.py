@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
-from journal.environment import FixedClockError, UnknownClockError
+from journal.environment import UnknownClockError
 from journal.event import Event, Outcome, Verdict
 from journal.raft.messages import ReadRequest
 from journal.reads.closed_timestamp import ClosedTimestamp
@@ -28,10 +28,11 @@ async def barrier(replica: Replica) -> Verdict | None:
     return await future
 
 
-async def closed(replica: Replica, timestamp_us: int, timeout_seconds: float) -> Verdict | None:
-    future: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
-    replica.reads.wait_closed(timestamp_us, future.set_result, timeout_seconds)
-    return await future
+async def until_now_is_closed(replica: Replica) -> None:
+    now_us = replica.environment.clock.wall_us()
+    while replica.reads.closed_us < now_us:
+        replica.applier.mark_active()
+        await asyncio.sleep(0.005)
 
 
 def test_leader_with_a_lease_answers_immediately() -> None:
@@ -180,37 +181,29 @@ def test_no_event_appears_at_or_below_the_closed_timestamp() -> None:
         writers = [asyncio.ensure_future(write(number)) for number in range(3)]
         await asyncio.sleep(0.5)
         for replica in cluster.replicas.values():
-            wall = replica.environment.clock.wall_us()
-            assert await closed(replica, wall, 1.0) is None
-            assert replica.reads.closed_us >= wall
+            await until_now_is_closed(replica)
         await cluster.crash(cluster.number_of(await cluster.leader()), Loss.EVERYTHING)
         await asyncio.sleep(1.5)
         stopping = True
         await asyncio.gather(*writers)
         assert violations == []
         replica = next(iter(cluster.replicas.values()))
-        assert await closed(replica, replica.environment.clock.wall_us(), 2.0) is None
-        refused = await closed(replica, replica.environment.clock.wall_us() + 3_600_000_000, 0.1)
-        assert refused is not None
-        assert refused.outcome is Outcome.NOT_LEADER
+        await until_now_is_closed(replica)
 
-    three(work, closed_seconds=0.005, unknown_after_seconds=1.0)
+    three(work, unknown_after_seconds=1.0)
 
 
 def test_closed_timestamp_takes_effect_only_once_its_entry_is_applied() -> None:
     async def work() -> None:
         applied = 5
-        times = ClosedTimestamp(asyncio.get_running_loop(), lambda: applied)
-        answers: list[Verdict | None] = []
-        times.wait(100, answers.append, 1.0)
+        times = ClosedTimestamp(lambda: applied)
         times.promised(7, 100)
         times.promised(6, 90)  # older than the known promise
         times.promised(9, 200)
         assert times.closed_us == 0
         applied = 7
         times.progressed()
-        await asyncio.sleep(0)
-        assert (times.closed_us, answers) == (100, [None])
+        assert times.closed_us == 100
         times.promised(7, 150)
         assert times.closed_us == 150
         for number in range(5000):
@@ -225,7 +218,6 @@ def test_closed_timestamp_takes_effect_only_once_its_entry_is_applied() -> None:
 
 def test_clock_error_bound_sources() -> None:
     assert UnknownClockError().error_us() is None
-    assert FixedClockError(250).error_us() == 250
     kernel = KernelClockError()
     kernel._read = None
     assert kernel.error_us() is None

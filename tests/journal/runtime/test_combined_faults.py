@@ -129,12 +129,12 @@ class Storm:
 
 @pytest.mark.fuzz
 @pytest.mark.timeout(180)
-@pytest.mark.parametrize("fast_commit", [False, True])
+@pytest.mark.parametrize("has_regions", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_storm(seed: int, fast_commit: bool) -> None:
+def test_storm(seed: int, has_regions: bool) -> None:
     async def work() -> None:
         cluster = Cluster(
-            fast_commit=fast_commit,
+            has_regions=has_regions,
             entry_bytes_max=64 << 10,
             raft_segment_bytes=128 << 10,
             event_segment_bytes=256 << 10,

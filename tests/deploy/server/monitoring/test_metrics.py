@@ -178,7 +178,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
         replica=SimpleNamespace(
             report=lambda: REPORT,
             driver=SimpleNamespace(disk_seconds=0.001, synchronizations=Histogram()),
-            reads=SimpleNamespace(clock_watch=SimpleNamespace(distrusted=False), lag=Histogram()),
+            reads=SimpleNamespace(clock_trusted=False, clock_watch=SimpleNamespace(distrusted=False), lag=Histogram()),
         ),
         loop_waiting=LoopLagMonitor(),
     )
