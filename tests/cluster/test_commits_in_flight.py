@@ -50,7 +50,7 @@ READS = {
     "join": "SELECT b.id FROM t a JOIN t b ON b.id = a.k + {n} - 1 WHERE a.id = 1",
     "gin": "SELECT id FROM t WHERE tags @> ARRAY[{n}::int]",
     "vector": "SELECT id FROM t ORDER BY v <-> '[9999]' LIMIT 1",
-    "columns": "SET LOCAL boreal.columnar = always; SELECT max(k + 0) FROM t",
+    "columns": "SET LOCAL boreal.analytics = always; SELECT max(k + 0) FROM t",
     "xmin": "SELECT id FROM t WHERE id = {n} AND xmin IS NOT NULL",
     "function": "SELECT find({n})",
     "domain": "SELECT {n}::known",

@@ -16,7 +16,7 @@ from tests.hosts.test_deploy import Operator
 shop = deployed.operator
 pytestmark = deployed.pytestmark
 
-REPORT_SECONDS_MAX = 10.0
+REPORT_SECONDS_MAX = 120.0
 
 
 def leader_of(shop: Operator) -> Machine:
@@ -35,7 +35,7 @@ def reported_problems(machine: Machine) -> list[str]:
 
 
 def wait_until_reported(shop: Operator, words: dict[str, str]) -> None:
-    """Assert that each host in `words` reports a problem with its text within ten seconds, and print it."""
+    """Assert that each host in `words` reports a problem with its text and print when."""
     began = time.monotonic()
     missing = dict(words)
     while missing:

@@ -727,7 +727,7 @@ def cluster_status(names: tuple[str, ...], data: Path, as_json: bool) -> None:
 
 _STATUS_LEGEND = """
 closed timestamp age: time since the latest instant for which the node knows that no more commits can arrive
-read path: how a read is known to be current (local: leader lease; index: asks the leader; clock: by its clock)"""
+read path: how a read is known to be current (local: by a lease; index: by asking a node with a lease)"""
 
 
 def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Table:
