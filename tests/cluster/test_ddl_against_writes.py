@@ -2,8 +2,9 @@
 
 Method: enumerate each migration of a family against each of its writes, in both orders, at each isolation level, on one
 node and in two regions. One transaction runs, the other runs until it ends or waits, and they commit in that order. The
-errors and the contents of all tables must be those of a serial order on PostgreSQL. READ COMMITTED on one node may not
-fail with 40001. Finally, `boreal verify` checks the indexes and constraints of the cases in which both have committed.
+errors and the contents of all tables must be those of a serial order on PostgreSQL. READ COMMITTED may fail with 40001
+only between unlinked regions. Finally, `boreal verify` checks the indexes and constraints of the cases in which both
+have committed.
 
 `make test` runs a sample of the pairs on one node, and `make fuzz` draws from all.
 """
@@ -29,6 +30,7 @@ Connection = psycopg.Connection[Any]
 Outcome = tuple[dict[str, str], dict[str, list[str]]]
 """The SQLSTATE of each transaction by its text, or "" if it has committed; and the rows of each table."""
 
+_UNLINKED = "tests.unlinked_regions"
 LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 PARTS = 49
 
@@ -211,6 +213,7 @@ def _race(sessions: Sequence[Connection], observer: Connection, order: Sequence[
 
 
 def _wrong_cases(nodes: Sequence[Server], oracle: Oracle, pairs: Sequence[Pair]) -> Iterator[str]:
+    has_locks = nodes[0].module != _UNLINKED
     with ExitStack() as stack:
         postgresql, *sessions, observer = [
             stack.enter_context(psycopg.connect(each.dsn, autocommit=True, prepare_threshold=None))
@@ -225,7 +228,7 @@ def _wrong_cases(nodes: Sequence[Server], oracle: Oracle, pairs: Sequence[Pair])
                 observer.execute(f"CREATE SCHEMA {schema}; {pair.setup}")
                 errors = _race(sessions, observer, order, level)
                 outcome = errors, _contents(observer)
-                if outcome not in allowed or ("40001" in errors.values() and len(nodes) == 1 and level == LEVELS[0]):
+                if outcome not in allowed or ("40001" in errors.values() and has_locks and level == LEVELS[0]):
                     yield f"{level}: {outcome}"
                 if any(errors.values()):
                     observer.execute(f"DROP SCHEMA {schema} CASCADE")
@@ -256,6 +259,7 @@ def test_on_one_node(oracle: Oracle, part: int) -> None:
 @pytest.mark.fuzz(5)
 @pytest.mark.release
 @pytest.mark.parametrize("part", share(range(PARTS), 8))
-def test_across_regions(oracle: Oracle, part: int) -> None:
-    with region(2, is_split=True) as nodes:
+@pytest.mark.parametrize("module", ["tests.long_timeouts", _UNLINKED])
+def test_across_regions(oracle: Oracle, part: int, module: str) -> None:
+    with region(2, is_split=True, module=module) as nodes:
         _check(nodes, oracle, PAIRS[part::PARTS])

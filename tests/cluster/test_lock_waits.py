@@ -5,6 +5,7 @@ Looking for newer row versions in the storage view is not enough, because some c
 Method: two full nodes and a witness run as real processes. A transaction block starts on one node. The other node
 commits a change that creates no newer version of any key that the block uses. The block then runs a statement, which
 advances its snapshot, and commits. A check for changed rows alone would commit a wrong result in these cases.
+The regions have no link for their locks, which would otherwise prevent most of these conflicts.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from deploy.server.data.verify import verify_directory
 from deploy.server.sandbox.local_cluster import LocalCluster
+from tests.cluster.test_cross_region_locks import running
 from tests.cluster.test_three_regions import (
-    cluster,
     connect,
     eventually,
     full_nodes,
@@ -31,11 +33,18 @@ from tests.cluster.test_three_regions import (
 from tests.frontend.session.test_protocol import SYNC, run
 from tests.frontend.wire.serving import RawClient, closing_raw, kinds
 
-__all__ = ["cluster"]
-
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("three_regions"), pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("lock_waits"), pytest.mark.timeout(120)]
 
 Connection = psycopg.Connection[tuple[object, ...]]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    with running(tmp_path_factory.mktemp("regions"), "tests.unlinked_regions") as made:
+        with connect(made, lead(made)) as connection:
+            connection.execute("CREATE TABLE t (id int PRIMARY KEY)")
+        yield made
+    assert all(verify_directory(made.data(name)).ok for name in full_nodes(made))
 
 
 @pytest.fixture
@@ -88,6 +97,39 @@ def test_insert_conflicts_with_create_index_in_another_region(here_and_there: tu
     assert value(here, "SELECT count(*) FROM t WHERE v = 77") == 0
 
 
+_BOOKINGS = "CREATE TABLE rule (room int, during int4range, EXCLUDE USING gist (room WITH =, during WITH &&){})"
+_PARTITIONED = "CREATE TABLE rule (k int) PARTITION BY LIST (k); CREATE TABLE rest PARTITION OF rule DEFAULT"
+_NEW_PARTITION = "CREATE TABLE one PARTITION OF rule FOR VALUES IN (1)"
+_OVERLAPPING = "INSERT INTO rule VALUES (1, '[1,5)')", "INSERT INTO rule VALUES (1, '[4,9)')"
+
+
+@pytest.mark.parametrize(
+    ("setup", "statements"),
+    [
+        (_BOOKINGS.format(""), _OVERLAPPING),
+        (_BOOKINGS.format(" INITIALLY DEFERRED"), _OVERLAPPING),
+        (_BOOKINGS.format("").replace("room WITH =, ", ""), _OVERLAPPING),
+        (_PARTITIONED, (_NEW_PARTITION, "INSERT INTO rest VALUES (1)")),
+        (_PARTITIONED, ("INSERT INTO rule VALUES (1)", _NEW_PARTITION)),
+        (_PARTITIONED, (_NEW_PARTITION, "INSERT INTO rule VALUES (1)")),
+    ],
+    ids=["exclusion", "deferred", "no equality", "partition, then default", "row first", "partition first"],
+)
+def test_regions_cannot_break_a_rule_together(cluster: LocalCluster, setup: str, statements: tuple[str, str]) -> None:
+    """Each transaction is valid alone. The second to commit fails, at every isolation level."""
+    here, there = full_nodes(cluster)
+    for level in ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"):
+        with connect(cluster, here) as first:
+            first.execute(f"CREATE EXTENSION IF NOT EXISTS btree_gist; {setup}".encode())
+            with connect(cluster, there) as second:
+                for connection, statement in zip((first, second), statements, strict=True):
+                    connection.execute(f"BEGIN ISOLATION LEVEL {level}; {statement}".encode())
+                first.execute("COMMIT")
+                with pytest.raises((psycopg.errors.SerializationFailure, psycopg.errors.ExclusionViolation)):
+                    second.execute("COMMIT")
+            first.execute("DROP TABLE rule")
+
+
 def test_transaction_reported_as_aborted_cannot_commit(
     cluster: LocalCluster, here_and_there: tuple[Connection, Connection]
 ) -> None:
@@ -135,7 +177,7 @@ def test_child_insert_does_not_conflict_with_parent_update_in_another_region(
 
 
 def test_a_locked_table_that_another_region_writes_to(here_and_there: tuple[Connection, Connection]) -> None:
-    """A table lock cannot block writes in another region.
+    """A table lock cannot block writes in an unlinked region.
 
     The lock holder gets a serialization failure instead, so it never commits a result based on a partial change.
     """

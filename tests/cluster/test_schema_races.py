@@ -1,7 +1,7 @@
 """DDL at one node and any statement at another have the effect of running one after the other, or one of them fails.
 
 Goal: no constraint is lost, and no object is left that refers to a dropped one. Method: for each ordered pair of a
-group's statements, both run in open transactions in different regions, where no lock makes either wait, and then commit
+group's statements, both run in open transactions in unlinked regions, where no lock makes either wait, and then commit
 in that order. If both succeed, the schema and the rows must be those of one of the two serial orders.
 """
 
@@ -254,7 +254,7 @@ def pairs(statements: list[str]) -> list[tuple[str, str]]:
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[list[Server]]:
-    with region(2, is_split=True) as found:
+    with region(2, is_split=True, module="tests.unlinked_regions") as found:
         with found[0].connect() as connection:
             connection.execute("CREATE EXTENSION btree_gist")
         yield found

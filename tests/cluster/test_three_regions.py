@@ -165,39 +165,6 @@ def test_create_and_drop_database_apply_to_all_regions(cluster: LocalCluster) ->
         connection.execute("DROP DATABASE shop")  # waits until the other sessions have ended
 
 
-_BOOKINGS = "CREATE TABLE rule (room int, during int4range, EXCLUDE USING gist (room WITH =, during WITH &&){})"
-_PARTITIONED = "CREATE TABLE rule (k int) PARTITION BY LIST (k); CREATE TABLE rest PARTITION OF rule DEFAULT"
-_NEW_PARTITION = "CREATE TABLE one PARTITION OF rule FOR VALUES IN (1)"
-_OVERLAPPING = "INSERT INTO rule VALUES (1, '[1,5)')", "INSERT INTO rule VALUES (1, '[4,9)')"
-
-
-@pytest.mark.parametrize(
-    ("setup", "statements"),
-    [
-        (_BOOKINGS.format(""), _OVERLAPPING),
-        (_BOOKINGS.format(" INITIALLY DEFERRED"), _OVERLAPPING),
-        (_BOOKINGS.format("").replace("room WITH =, ", ""), _OVERLAPPING),
-        (_PARTITIONED, (_NEW_PARTITION, "INSERT INTO rest VALUES (1)")),
-        (_PARTITIONED, ("INSERT INTO rule VALUES (1)", _NEW_PARTITION)),
-        (_PARTITIONED, (_NEW_PARTITION, "INSERT INTO rule VALUES (1)")),
-    ],
-    ids=["exclusion", "deferred", "no equality", "partition, then default", "row first", "partition first"],
-)
-def test_regions_cannot_break_a_rule_together(cluster: LocalCluster, setup: str, statements: tuple[str, str]) -> None:
-    """Each transaction is valid alone. The second to commit fails, at every isolation level."""
-    here, there = full_nodes(cluster)
-    for level in ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"):
-        with connect(cluster, here) as first:
-            first.execute(f"CREATE EXTENSION IF NOT EXISTS btree_gist; {setup}".encode())
-            with connect(cluster, there) as second:
-                for connection, statement in zip((first, second), statements, strict=True):
-                    connection.execute(f"BEGIN ISOLATION LEVEL {level}; {statement}".encode())
-                first.execute("COMMIT")
-                with pytest.raises((psycopg.errors.SerializationFailure, psycopg.errors.ExclusionViolation)):
-                    second.execute("COMMIT")
-            first.execute("DROP TABLE rule")
-
-
 def test_both_regions_read_and_write(cluster: LocalCluster) -> None:
     first, second = full_nodes(cluster)
     lead(cluster)

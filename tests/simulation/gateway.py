@@ -60,6 +60,7 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
         patch("frontend.offload.tasks.perf_counter", loop.time),
         patch("frontend.services.committer.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
         patch("frontend.services.committer.FRAGMENT_BYTES", FRAGMENT_BYTES),
+        patch.multiple("frontend.services.locks.cluster_manager", CALM_SECONDS=0.5, MOVE_REQUESTS=5),
         patch("frontend.services.jobs.index_builds.ROWS_MAX", 6),
         patch("frontend.services.jobs.index_builds.CHUNK_ROWS", 2),
         patch("frontend.services.jobs.index_builds.GONE_SECONDS", 1.0),
@@ -139,8 +140,9 @@ class Gateways:
         replica.subscribe(view.apply, view.frontier.position, view)
         endpoint = Endpoint(replica.environment, replica.settings.cluster, node.name, replica.settings.region)
         replica.transport.on_channel = endpoint.accept
-        roster = partial(GatewayServices(replica, endpoint).sql_members, replica.settings.region)
-        region = Region(node.name, endpoint, roster, self._cluster.loop.time, replica.environment.clock.wall_us)
+        members, wall_us = GatewayServices(replica, endpoint), replica.environment.clock.wall_us
+        roster = partial(members.sql_members, replica.settings.region)
+        region = Region(node.name, endpoint, roster, self._cluster.loop.time, wall_us, 0, members.distant_sql_members)
         loop, next_id = self._cluster.loop, replica.transaction_ids.next
         backend = Backend(
             view=view,
@@ -154,7 +156,7 @@ class Gateways:
             stream=None,
             region=region,
             hurry=lambda: None,
-            is_multi_region=lambda: False,
+            is_multi_region=replica.transport.is_multi_region,
             member_formats=dict,
             begin_derivation=lambda txid, snapshot: None,
             member_room_bytes=lambda: 0,
@@ -174,6 +176,9 @@ class Gateways:
                 services.index_builds.poll()
                 region.maintain(has_quorum=replica.leader_name is not None)
                 services.region_locks.maintain()
+                services.cluster_manager.maintain()
+                if any(services.cluster_manager.owners()):
+                    self._cluster.count("locks held between regions")
                 if any(services.region_locks.owners()):
                     self._cluster.count("locks held for another node")
 
@@ -208,6 +213,13 @@ class Gateways:
                 continue
             if owners := [each.txid for each in self._gateways[node.name].region_locks.owners() if each.process_id]:
                 found.append(f"{node.name} keeps the locks of ended transactions of other nodes: {owners}")
+            manager = self._gateways[node.name].cluster_manager
+            if manager.leases.transactions or any(
+                peer.owners or link in dict(manager._needs.keys())
+                for link, peer in manager._peers.items()
+                if link in manager._members
+            ):
+                found.append(f"{node.name} keeps the locks or recalls of ended transactions between regions")
             for leases in self._gateways[node.name].region_locks._held.values():
                 if any(cast("RemoteLocks", each)._requester.process_id for each in (*leases.users, *leases.unreported)):
                     found.append(f"{node.name} counts ended transactions among the users of its leases")

@@ -324,7 +324,7 @@ class _Run:
         if self._gateways is None:
             self._problems += check_history(cluster.nodes[0], history)
         else:
-            if self._plan.region:
+            if self._plan.region or cluster.shape.has_regions:
                 await asyncio.sleep(1.0)  # the last releases are still on their way to the lock manager
             self._problems += self._gateways.problems()
             await clients[0].judge()

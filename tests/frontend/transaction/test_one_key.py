@@ -51,7 +51,7 @@ def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
         if request.param == "one node":
             started = [stack.enter_context(Server())]
         else:
-            started = stack.enter_context(region(2, is_split=True))
+            started = stack.enter_context(region(2, is_split=True, module="tests.unlinked_regions"))
         yield started
         assert started[0].stop() == 0
         assert (report := started[0].verify())["ok"], report
