@@ -515,7 +515,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         """Change the heartbeat interval and the election timeouts. Deadlines that are already set stay unchanged."""
         self.timing = self.replication.timing = timing
         configuration = self._getConf()
-        configuration.leaderFallbackTimeout = timing.election_min + timing.heartbeat
+        configuration.leaderFallbackTimeout = timing.election_min + timing.heartbeat - timing.extension / 2
         configuration.appendEntriesPeriod = timing.heartbeat
         self._lease_known_until = 0.0
 

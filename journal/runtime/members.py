@@ -39,7 +39,10 @@ def timing_of(settings: ReplicaSettings, extension: float = 0.0, promised: float
     """Return the heartbeat and election timing. A single voter can only elect itself, so its timeouts are minimal."""
     if is_alone:
         return Timing(0.001, 0.004, 0.005)
-    low, high = settings.election_seconds_min + extension, settings.election_seconds_max + extension
+    low = settings.election_seconds_min + extension
+    high = max(
+        settings.election_seconds_max, (settings.election_seconds_min + settings.election_seconds_max) / 2 + extension
+    )
     return Timing(settings.heartbeat_seconds, low, high, extension, promised)
 
 

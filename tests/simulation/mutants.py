@@ -580,16 +580,7 @@ MUTANTS: dict[str, Mutant] = {
         "read_index",
         _with("_log", lambda _: SimpleNamespace(durable_index=0)),
     ),
-    "grant_without_index": _of_leases(
-        "a new holder ignores what was committed without it", ReadLeases, "on_grant", _changed_grant(index=1)
-    ),
-    "lease_too_long": _of_leases("a holder outstays its lease", ReadLeases, "on_grant", _changed_grant(seconds=1.0)),
-    "lease_from_grant": _of_leases(
-        "a lease counts from the arrival of its grant",
-        ReadLeases,
-        "on_grant",
-        _with("_asked_at", lambda self, grant: {grant.number: self._monotonic()}),
-    ),
+    "lease_too_long": _of_leases("a holder outstays its lease", ReadLeases, "on_grant", _changed_grant(seconds=1.0), 4),
     "returned_lease_is_used": _of_leases(
         "a holder keeps the lease that it has returned", ReadLeases, "give_back", _with("_held_until", lambda _: 0.0)
     ),

@@ -30,8 +30,7 @@ async def barrier(replica: Replica) -> Verdict | None:
 
 async def until_now_is_closed(replica: Replica) -> None:
     now_us = replica.environment.clock.wall_us()
-    while replica.reads.closed_us < now_us:
-        replica.applier.mark_active()
+    while (replica.reads.closed_now_us() or 0) < now_us:  # noqa: ASYNC110
         await asyncio.sleep(0.005)
 
 

@@ -15,7 +15,7 @@ from journal.event import Verdict
 from journal.runtime.applier import ENTRIES_PER_ITERATION
 from journal.runtime.replica import Replica
 from tests.journal.cluster import Cluster, put, reached, three
-from tests.journal.reads.test_strong_reads import barrier, closed
+from tests.journal.reads.test_strong_reads import barrier, until_now_is_closed
 
 _SECONDS_MAX = 10.0
 
@@ -80,7 +80,7 @@ def test_strong_read_applies_deferred_events() -> None:
 
 def test_clock_read_applies_deferred_events() -> None:
     async def read(cluster: Cluster, follower: Replica, verdict: Verdict) -> None:
-        assert await closed(follower, verdict.commit_ts, 5.0) is None
+        await until_now_is_closed(follower)
         assert follower.frontier.position >= verdict.position
 
     _wakes(read)
