@@ -624,7 +624,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             return
         if campaigning and not self.is_witness and (last, node.id) < (self.last(), self._own_name):
             return
-        if now - self._yielding_to.setdefault(node.id, now) < self.timing.election_min:
+        is_deaf = self.timing.extension and node.id == self.leader_name  # That is why leaders usually step down.
+        if not is_deaf and now - self._yielding_to.setdefault(node.id, now) < self.timing.election_min:
             self._yields_until = now + 2 * self.timing.heartbeat
         self._peers.send(node, {"type": "pre_vote_granted", "term": term})
 

@@ -12,6 +12,7 @@ nodes run a commit (HEAD, unless `--commit` names another), not the working tree
 from __future__ import annotations
 
 import argparse
+import json
 import statistics
 import subprocess
 import tempfile
@@ -29,6 +30,8 @@ from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
 from loadtest.compare import boreal_server
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.datasets import connect, loaded_servers
+from loadtest.regions.cluster import Regions
+from loadtest.regions.measure import make_tables, steady_load
 from loadtest.scale.bulk import SHAPES
 from loadtest.scale.cluster import HOST, cluster
 from loadtest.single_node import memory_bytes
@@ -175,6 +178,19 @@ def member_output_kb(workload: Workload, gateways_count: int, storage_count: int
         return (nodes.sent_bytes("n1") - before) / 1000
 
 
+def leader_latency_ms(workload: Workload, off: str) -> float:
+    """Return the mean latency of the operation at the leader of a new cluster, while the other region writes."""
+    with Regions({"optimizations_off": json.dumps(off.split())}) as regions:
+        make_tables(regions)
+        side, count = Side(regions.nodes["n1"].target), 1000
+        with side.sessions[True], side.sessions[False], steady_load(regions.nodes["n2"].target, 200, 8):
+            time.sleep(1)
+            began = time.perf_counter()
+            for number in range(count):
+                workload.operation(side, Random(number))
+            return (time.perf_counter() - began) * 1000 / count
+
+
 def compare_clusters(name: str, workload: Workload, size: tuple[int, int]) -> Result:
     """Run a workload on a cluster with one switch off, and on one with all switches on."""
     off, on = (member_output_kb(workload, *size, each) for each in (name, ""))
@@ -239,6 +255,10 @@ def main() -> None:
             if (size := WORKLOADS[name].cluster) is not None:
                 names.remove(name)
                 record(f"{compare_clusters(name, WORKLOADS[name], size).row(name)} {commit} |")
+            elif WORKLOADS[name].measure == "latency":
+                names.remove(name)
+                slow, fast = (leader_latency_ms(WORKLOADS[name], each) for each in (name, ""))
+                record(f"{Result(WORKLOADS[name], slow, fast, slow / fast).row(name)} {commit} |")
         if not names:
             return
         directory = arguments.directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-")))

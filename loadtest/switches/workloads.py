@@ -60,7 +60,9 @@ def load(connection: Connection) -> None:
 
 
 Operation = Callable[[Side, Random], object]
-Measure = Literal["CPU time", "peak memory", "longest wait of another session", "bytes that the member sends"]
+Measure = Literal[
+    "CPU time", "peak memory", "longest wait of another session", "bytes that the member sends", "latency"
+]
 
 
 class Workload(NamedTuple):
@@ -518,6 +520,9 @@ WORKLOADS: dict[str, Workload] = {
     "shared_position": sql(
         "customer by key, at a local gateway", "SELECT * FROM customer WHERE id = {active}"
     )._replace(processes=2),
+    "waits_by_key": sql(
+        "row by key at the leader, while a region 12 ms away updates other rows", "SELECT n FROM counters WHERE id = 1"
+    )._replace(measure="latency"),
 }
 
 SHARED_NODES = (

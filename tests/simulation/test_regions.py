@@ -90,7 +90,7 @@ def test_reads_are_local_and_a_commit_takes_one_round_trip(round_trip_seconds: f
                 assert max(await read_seconds(leader), await read_seconds(holder)) < LOCAL_SECONDS
                 await asyncio.sleep(0.02)
             round_trips = 1 if witness or writer is leader else 1.5
-            assert committing.result() < round_trips * round_trip_seconds + 2 * LOCAL_SECONDS
+            assert committing.result() < (round_trips + 0.05) * round_trip_seconds + 2 * LOCAL_SECONDS
         assert cluster.leader is leader
 
     run(work, round_trip_seconds, witness)

@@ -440,7 +440,7 @@ def test_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
     group.run(0.1)
     consensus, last = leader.consensus, leader.log.last_index
     assert consensus.committed_index == last
-    consensus._SyncObj__raftCommitIndex = last - 1
+    consensus._SyncObj__raftCommitIndex = consensus.committed_index = last - 1
     consensus._SyncObj__raftCurrentTerm += 1
     consensus._tick_leading()
     assert consensus._SyncObj__raftCommitIndex == last - 1

@@ -12,6 +12,7 @@ from typing import Any
 
 from journal.event import Verdict
 from journal.raft.messages import ReadAnswer, ReadRequest, SideMessage
+from journal.raft.replication import Timing
 from journal.reads.barriers import OUTSTANDING_MAX, SPACING_SECONDS, ReadBarriers
 from journal.runtime.host import SystemClock
 from tests.simulation.loop import SimulatedLoop
@@ -24,9 +25,8 @@ class FakeConsensus:
 
     is_leader = False
     leader_name = "leader"
-
-    def may_answer(self) -> bool:
-        return False
+    timing = Timing(0.1, 0.6, 1.2)
+    holders = announced = None
 
 
 class Reader:
@@ -41,8 +41,10 @@ class Reader:
             SystemClock(),
             FakeConsensus(),  # type: ignore[arg-type]
             self._post,
-            target=lambda: 0,
-            applied=lambda: self.applied,
+            leased_index=lambda: 0,
+            in_flight=lambda term, index: None,
+            nearby_holder=lambda: None,
+            has_applied=lambda term, index: index <= self.applied,
             wake=lambda: None,
             timeout_seconds=1.0,
         )

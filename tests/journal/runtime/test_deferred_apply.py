@@ -78,7 +78,7 @@ def test_strong_read_applies_deferred_events() -> None:
     _wakes(read)
 
 
-def test_clock_read_applies_deferred_events() -> None:
+def test_as_of_read_applies_deferred_events() -> None:
     async def read(cluster: Cluster, follower: Replica, verdict: Verdict) -> None:
         await until_now_is_closed(follower)
         assert follower.frontier.position >= verdict.position
