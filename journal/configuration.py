@@ -50,7 +50,7 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
         added: Term and index of the Raft entry that added the member, or (0, 0) for a founding member. A later addition
             compares greater.
         directory: Identity of the data directory that was granted the vote (`journal.raft.identity`). It is 0 for
-            founding members and learners.
+            members that have never been promoted.
     """
 
     name: str
@@ -106,6 +106,8 @@ class Change(enum.Enum):
     ADD = "add"
     """Add the member as a learner."""
     PROMOTE = "promote"
+    DEMOTE = "demote"
+    """Make a voter a learner again."""
     REMOVE = "remove"
 
 
@@ -153,4 +155,8 @@ def changed(
         return configuration.with_member(msgspec.structs.replace(known, voter=True, directory=directory))
     if member.name == leader:
         return f"{member.name} is the leader; transfer the leadership first"
+    if change is Change.DEMOTE:
+        if not known.voter:
+            return f"{member.name} is not a voter"
+        return configuration.with_member(msgspec.structs.replace(known, voter=False))
     return configuration.without(member.name)

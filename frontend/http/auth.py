@@ -26,7 +26,7 @@ from frontend.access.audit import note
 from frontend.access.memberships import LoggedIn, has_privileges_of
 from frontend.errors import SqlError
 from frontend.http.browsers import BROWSERS
-from frontend.http.connections import CONNECTIONS
+from frontend.http.connections import CONNECTIONS, PEER_ENDPOINT
 from frontend.http.errors import HttpError
 from frontend.http.tls import CLIENT_CERTIFICATE
 from frontend.session.state.identity import require_login
@@ -127,7 +127,8 @@ class Login:
         address = _address(request)
         certificate = request.transport.get_extra_info(CLIENT_CERTIFICATE)
         user = name or (certificate and common_name(certificate)) or USER
-        caller = Caller(user, database, address, request.secure)
+        endpoint = request.transport.get_extra_info(PEER_ENDPOINT)
+        caller = Caller(user, database, address, request.secure, endpoint=endpoint)
         rule = self._admission.rule_for(caller)
         self._admission.require_certificate(rule, certificate, user)
         startup = Startup(

@@ -42,6 +42,8 @@ HEAD_BYTES_MAX = 32 << 10
 """Limit on a request's URL and headers together, give or take a slice. aiohttp allows 128 headers of 8 KiB each."""
 OUTPUT_COPIES = 2
 """How often output is in memory until it is sent: as the handler wrote it, and as framed or encrypted."""
+PEER_ENDPOINT = "peer_endpoint"
+"""The name of `Client.endpoint` in the `get_extra_info` of a request's transport."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -148,6 +150,7 @@ class HttpConnection(asyncio.Protocol):
         self, handler: web.RequestHandler, connections: HttpConnections, handed_over: HandedOver | None
     ) -> None:
         self._handed_over = handed_over
+        self.endpoint = handed_over.client.endpoint if handed_over else None
         self.has_result = False  # the last request has authenticated and succeeded
         self.has_logged_in = False
         self._connections = connections
@@ -368,13 +371,13 @@ class _PacedTransport:
 
     def __init__(self, below: asyncio.Transport, connection: HttpConnection) -> None:
         self._below = below
-        self._peer = connection.peer
+        self._extra = {"peername": connection.peer, PEER_ENDPOINT: connection.endpoint}
         self.write, self.is_closing = below.write, below.is_closing  # hot path
         self.pause_reading = partial(connection.set_paused, is_paused=True)
         self.resume_reading = partial(connection.set_paused, is_paused=False)
 
     def get_extra_info(self, name: str, default: object = None) -> object:
-        return self._peer if name == "peername" else self._below.get_extra_info(name, default)
+        return self._extra[name] if name in self._extra else self._below.get_extra_info(name, default)
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._below, name)

@@ -22,7 +22,7 @@ from typing import Any, cast
 from aiohttp import web
 
 from frontend.http.browsers import BROWSERS, is_from_loopback
-from frontend.http.connections import CONNECTIONS
+from frontend.http.connections import CONNECTIONS, PEER_ENDPOINT
 from frontend.http.tls import TLS_CHANNEL
 from frontend.wire.auth.hba import AccessRule
 from frontend.wire.codec import messages
@@ -147,6 +147,7 @@ class _TunnelStartup(StartupHandler):
         assert request.transport is not None
         self._outer: TlsChannel | None = request.transport.get_extra_info(TLS_CHANNEL)
         self._is_private = self._outer is not None or is_from_loopback(request)
+        self._peer_endpoint = request.transport.get_extra_info(PEER_ENDPOINT)
         self._may_trust = request.app[BROWSERS].knows_host(request)
 
     @property

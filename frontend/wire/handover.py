@@ -7,6 +7,20 @@ from typing import Literal
 import msgspec
 
 
+class PeerEndpoint(msgspec.Struct, frozen=True):
+    """The endpoint of a peer cluster in another region.
+
+    Attributes:
+        policy_name: The file with that cluster's policy, in the directory of the node's own `cluster_policy_file`.
+    """
+
+    identifier: str
+    arn: str
+    region: str
+    host_name: str
+    policy_name: str
+
+
 class Client(msgspec.Struct, frozen=True):
     """What accompanies a client's socket, which may be the end of a relay and so says nothing about the client.
 
@@ -18,9 +32,11 @@ class Client(msgspec.Struct, frozen=True):
             `plain`: PostgreSQL's protocol, from a relay whose own connection to the client is private.
             `https`: HTTP in TLS.
         received: The start of that input, which has already been read.
+        endpoint: The endpoint that the client has connected to and must log in at, or None for the node's own.
     """
 
     address: str
     port: int
     protocol: Literal["tls", "direct_tls", "plain", "https"]
     received: bytes = b""
+    endpoint: PeerEndpoint | None = None

@@ -84,6 +84,7 @@ class StartupHandler(asyncio.Protocol):
         self._listener = listener
         self._client = client
         self._is_private = client is not None and client.protocol == "plain"  # see `Caller`
+        self._peer_endpoint = client.endpoint if client is not None else None
         self._loop = asyncio.get_running_loop()
         self._channel: TlsChannel | None = None
         self._direct = client is not None and client.protocol == "direct_tls"
@@ -369,7 +370,8 @@ class StartupHandler(asyncio.Protocol):
         replication = _replication(parameters.pop("replication", ""))
         settings = dict(messages.parse_options(parameters.pop("options", "")))
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
-        if cluster_id := self._listener.cluster_id:
+        endpoint = self._peer_endpoint
+        if cluster_id := self._listener.cluster_id if endpoint is None else endpoint.identifier:
             for name in CLUSTER_ID_OPTIONS:
                 if settings.pop(name, cluster_id) != cluster_id:
                     raise messages.protocol_violation(
@@ -379,7 +381,9 @@ class StartupHandler(asyncio.Protocol):
 
         address, port = self._peer
         tls = self._encryption
-        self._caller = Caller(user, database, address, tls is not None, replication == "true", self._is_private)
+        self._caller = Caller(
+            user, database, address, tls is not None, replication == "true", self._is_private, endpoint
+        )
         self._rule = self._listener.admission.rule_for(self._caller)
         self._startup = Startup(
             user=user,

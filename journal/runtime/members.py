@@ -91,7 +91,7 @@ class Members:
         return reason or ("another membership change is in progress" if self._change is not None else "")
 
     def change(self, change: Change, member: Member, callback: Callback) -> None:
-        """Add a learner, promote a learner that has caught up, or remove a member.
+        """Add a learner, promote a learner that has caught up, demote a voter, or remove a member.
 
         Only the leader can do this, one change at a time. `callback` receives COMMITTED once the new configuration is
         committed, NOT_LEADER with a reason if nothing was changed, or UNKNOWN if the leadership was lost in the

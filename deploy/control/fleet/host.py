@@ -19,13 +19,16 @@ from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.identity import LINK, RELAY, host_contexts, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.nodes import LocalNodes, adoption
+from deploy.control.fleet.placement import Capacity, plan
 from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.registry import MEMBERS, Registry
 from deploy.control.fleet.relay import Relay
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.set_aside import SetAside
 from deploy.control.fleet.state import Changes, Host, State
+from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.api import Calls
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
@@ -94,12 +97,14 @@ class FleetHost:
         links = self._links = Links(Presence(own.name, (own.address, own.port), shared, state.version), contexts, tasks)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
-        self._repair = Repair(settings, control, links, tasks, store, supervisor)
+        orders = MemberOrders(state, links, store)
+        self._repair = Repair(settings, control, links, tasks, store, supervisor, orders)
         self._comparison = Comparison(state, links, tasks, store, supervisor)
         self._set_aside = SetAside(state, links, tasks, store, supervisor)
         self._registry = Registry(settings, control, links, store)
         self.calls: Calls = self._registry
         loads = Loads(links, tasks, supervisor)
+        self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
         relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, contexts[1])
         self.destinations: Destinations = relay
@@ -152,9 +157,10 @@ class FleetHost:
         self._nodes.add_unplaced(cluster.identifier)
         await self._publish()
 
-    def leave(self) -> None:
-        """Tell the other hosts to send no more clients."""
+    async def leave(self) -> None:
+        """Tell the other hosts to send no more clients, and wait for their standbys to take this host's votes."""
         self._links.announce(is_stopping=True)
+        await self._takeover.wait_for_standbys()
 
     async def close(self) -> None:
         """End all connections and background work."""
@@ -172,7 +178,7 @@ class FleetHost:
     def _changes(self) -> Changes:
         known = self._state.hosts.get(self._own.name)
         own = replace(self._own, is_draining=known is not None and known.is_draining)
-        changes = self._nodes.contributions() | self._repair.forgotten()
+        changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
         if own != known:
             changes["host", own.name] = own
         return changes
@@ -278,15 +284,14 @@ class FleetHost:
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
         degraded, moving, outdated = [], [], []
-        releases = {host.release for host in ordered}
+        releases, capacity = {host.release for host in ordered}, Capacity.of(state, links)
         for key, placement in state.placements.items():
             if key != SYSTEM and (key in locked or not state.clusters[key].takes_clients):
                 continue
-            if sum(node.state == "member" and links.can_run(node.host, placement) for node in placement.nodes) < len(
-                placement.slots
-            ):
+            planned = plan(placement, capacity) if placement.standby_slots else placement
+            if sum(links.can_run(node.host, placement) for node in placement.voters) < len(placement.slots):
                 degraded.append(key)
-            elif any(node.state != "member" for node in placement.nodes) or any(
+            elif any(node.state != "member" for node in planned.nodes) or any(
                 state.hosts[node.host].is_draining for node in placement.all_nodes
             ):
                 moving.append(key)

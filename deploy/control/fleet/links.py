@@ -6,6 +6,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Awaitable, Callable, Collection
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -24,6 +25,7 @@ logger = logging.getLogger(__name__)
 REDIAL_SECONDS = 0.5
 CALL_SECONDS_MAX = 30.0
 FREE_BYTES_MIN = 256 << 20
+PROBES_MAX = 5
 
 Body = TypeVar("Body")
 Result = TypeVar("Result")
@@ -75,6 +77,7 @@ class Presence(msgspec.Struct, frozen=True):
 
 
 _PRESENCE = Kind[Presence, None]("presence")
+_PING = Kind[bool, bool]("ping")
 
 
 class Links:
@@ -82,17 +85,21 @@ class Links:
 
     Attributes:
         present: The presence of each host that is connected, and of this one.
-        on_change: Callbacks for changes of `present`.
+        late: The connected hosts that have not answered during the last `PROBES_MAX` calls of `probe`.
+        on_change: Callbacks for changes of `present` and `late`.
         problem: Why the latest attempt to connect failed.
     """
 
     def __init__(self, own: Presence, contexts: tuple[ssl.SSLContext, ssl.SSLContext], tasks: Tasks) -> None:
         self.name = own.name
         self.present = {own.name: own}
+        self.late: set[str] = set()
         self.on_change: list[Callable[[], None]] = []
         self.problem = ""
         self.endpoint = open_endpoint(contexts)
         self.endpoint.serve(_PRESENCE, self._on_presence)
+        self.endpoint.serve(_PING, lambda _, __, reply: reply(True))
+        self._probe_counts: dict[str, int] = {}  # by host, since its unanswered ping
         self._tasks = tasks
         self._names: dict[Channel, str] = {}
         self._dialers: dict[Address, asyncio.Task[None]] = {}
@@ -165,6 +172,23 @@ class Links:
         """Send a message to the other hosts that are connected."""
         for channel in {name: channel for channel, name in self._names.items()}.values():
             channel.send(kind, body)
+
+    def probe(self, names: Collection[str]) -> None:
+        """Ping hosts, and update `late`. Counting calls keeps a pause of this host from being taken for theirs."""
+        counts = self._probe_counts
+
+        def answered(name: str, _: bool | None) -> None:
+            del counts[name]
+
+        for name in names:
+            if name in counts:
+                counts[name] += 1
+            elif (channel := self._channel_to(name)) is not None:
+                counts[name] = 0
+                channel.request(_PING, True, partial(answered, name))
+        if (late := {name for name, count in counts.items() if count >= PROBES_MAX}) != self.late:
+            self.late = late
+            self._notify()
 
     def _channel_to(self, name: str) -> Channel | None:
         """Return the newest connection to a host. An older one may lead to a process that has died."""

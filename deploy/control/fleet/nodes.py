@@ -24,6 +24,7 @@ from deploy.control.service.clusters import (
     Cluster,
     ClusterStore,
     Membership,
+    PeerCluster,
     cluster_of,
     new_identifier,
 )
@@ -226,13 +227,18 @@ class LocalNodes:
                 self._unapplied.add(key)
                 failure = error
                 for old in filter(None, map(self._store.get, self._identifiers.get(key, ()))):
-                    if old.policy != self._state.clusters.get(cluster_of(old.identifier), old).policy:
+                    if self._has_old_policy(old):
                         self._drain(key, old.identifier)  # it must not admit clients under the old one
             self._hold()
         if not self._are_keys_stale:
             self._links.announce(applied_version=version)
         if failure is not None:
             raise failure
+
+    def _has_old_policy(self, record: Cluster) -> bool:
+        policies = {cluster_of(record.identifier): record.policy}
+        policies |= {each.identifier: each.policy for each in record.peer_clusters}
+        return any(policies.get(each.identifier, each.policy) != each.policy for each in self._group(record.placement))
 
     async def _apply_placement(self, key: str) -> None:
         state, store = self._state, self._store
@@ -317,8 +323,10 @@ class LocalNodes:
         hosts, cluster = self._state.hosts, Cluster(identifier=SYSTEM, account=DEFAULT_ACCOUNT, placement=SYSTEM)
         if placement.key != SYSTEM:
             cluster = self._state.clusters[node.slot.cluster]
-        # A member that starts with an empty log takes this list for the voters, so it must not contain learners.
+        # A member that starts with an empty log takes this list for the voters, so it must not contain joining nodes.
+        # A standby does no harm: it has the entry that added it, so it would not vote for such a member.
         voters = [each for each in placement.nodes if each.state == "member" or each.is_founder]
+        group = self._group(placement.key) if node.slot.role in ("full", "gateway") else []
         membership = Membership(
             placement.journal,
             node.number,
@@ -327,9 +335,9 @@ class LocalNodes:
             member_setting(placement, node, hosts[node.host]),
             tuple([member_setting(placement, each, hosts[each.host]) for each in voters]),
             conflict_window_seconds=placement.conflict_window_seconds,
+            peers=tuple([PeerCluster(each.identifier, each.region, each.policy) for each in group if each != cluster]),
         )
         # The node in charge of jobs delivers the streams of all regions.
-        group = self._group(placement.key) if node.slot.role in ("full", "gateway") else []
         cluster = replace(
             cluster,
             streams=tuple([stream for each in group for stream in each.stream_orders.streams]),

@@ -44,18 +44,19 @@ def new_placement(slots: list[Slot], settings: ServiceSettings) -> Placement:
     return Placement(slots[0].cluster, tuple(slots), conflict_window_seconds=window_seconds)
 
 
-def choose(placement: Placement, capacity: Capacity) -> list[Host]:
-    """Return a different host for each slot, in order. The list ends at the first slot that no host can fill.
+def choose(placement: Placement, capacity: Capacity) -> dict[Host, Slot]:
+    """Return a different host for each slot in order, and then for each standby that a host is available for.
 
+    The result ends at the first slot that no host can fill.
     Spreading over regions and zones matters most, then leaving a node where it is, and then an even load.
     """
     nodes = {node.host: node for node in placement.nodes}
-    chosen: list[Host] = []
+    chosen: dict[Host, Slot] = {}
 
     def rank(host: Host) -> tuple[object, ...]:
         zones = [each.zone for each in chosen if each.region == host.region]
         node = nodes.get(host.name)
-        age = (node.state != "member", node.number) if node is not None else (2, capacity.node_counts[host.name])
+        age = (node.state != "member", node.is_standby, node.number) if node else (2, capacity.node_counts[host.name])
         return host.name in capacity.unwanted, len(zones), zones.count(host.zone), age, host.name
 
     def fits(host: Host, slot: Slot) -> bool:
@@ -63,11 +64,17 @@ def choose(placement: Placement, capacity: Capacity) -> list[Host]:
             return node.slot == slot and node.state != "leaving"
         return host.name in capacity.open and slot.region in ("", host.region)
 
-    for slot in placement.slots:
+    def best(slot: Slot) -> Host | None:
         candidates = [host for host in capacity.hosts.values() if host not in chosen and fits(host, slot)]
-        if not candidates:
-            break
-        chosen.append(min(candidates, key=rank))
+        return min(candidates, key=rank, default=None)
+
+    for slot in placement.slots:
+        if (host := best(slot)) is None:
+            return chosen
+        chosen[host] = slot
+    for slot in placement.standby_slots:
+        if (host := best(slot)) is not None and host.name not in capacity.unwanted:
+            chosen[host] = slot
     return chosen
 
 
@@ -76,16 +83,23 @@ def with_node(placement: Placement, host: str, slot: Slot, *, is_founder: bool =
     count = placement.last_number
     while any(node.number == count % _NUMBER_MAX + 1 for node in placement.nodes):
         count += 1
-    node = Node(count % _NUMBER_MAX + 1, host, slot, "member" if is_founder else "joining", is_founder)
+    is_standby = not is_founder and slot in placement.standby_slots
+    node = Node(count % _NUMBER_MAX + 1, host, slot, "member" if is_founder else "joining", is_founder, is_standby)
     return replace(placement, nodes=(*placement.nodes, node), last_number=count + 1)
+
+
+def with_voter(placement: Placement, voter: Node) -> Placement:
+    """Record that a node has the vote of its slot, and that its siblings have none."""
+    changed = {each: replace(each, is_standby=each != voter) for each in (voter, *placement.siblings(voter))}
+    return replace(placement, nodes=tuple([changed.get(each, each) for each in placement.nodes]))
 
 
 def plan(placement: Placement, capacity: Capacity) -> Placement:
     """Add the nodes that should join, and mark those that should leave.
 
-    A member leaves only when every slot has another member, so a repair never lowers the number of copies.
+    A member leaves only when all chosen hosts have members, so every slot keeps a copy throughout a repair.
     """
-    chosen = [host.name for host in choose(placement, capacity)]
+    chosen = {host.name: slot for host, slot in choose(placement, capacity).items()}
     if len(chosen) < len(placement.slots):
         return placement
     members = {node.host for node in placement.nodes if node.state == "member"}
@@ -97,7 +111,7 @@ def plan(placement: Placement, capacity: Capacity) -> Placement:
     ]
     placement = replace(placement, nodes=tuple(nodes))
     if all(node.state != "leaving" for node in nodes):  # otherwise failing hosts could add nodes without end
-        for host, slot in zip(chosen, placement.slots, strict=True):
+        for host, slot in chosen.items():
             if all(node.host != host for node in nodes):
                 placement = with_node(placement, host, slot)
     return placement

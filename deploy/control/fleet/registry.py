@@ -110,7 +110,7 @@ class Registry:
         self._choose(Placement("", slots), Capacity.of(self._state, self._links))
 
     def _choose(self, placement: Placement, capacity: Capacity) -> list[str]:
-        hosts = choose(placement, capacity)
+        hosts = list(choose(placement, capacity))[:MEMBERS]
         if len({(host.region, host.zone) for host in hosts}) < MEMBERS:
             slot = placement.slots[min(len(hosts), MEMBERS - 1)]
             raise self._shortage(slot.region, placement.slots.count(slot))

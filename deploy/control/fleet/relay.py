@@ -2,7 +2,9 @@
 
     client ──▶ this host ══ mutual TLS ══▶ a member's host ──socket pair──▶ the member
 
-The client's own TLS session ends at the member, which is also told the client's address.
+The client's own TLS session ends at the member, which is also told the client's address. A standby gets clients
+only if its voter does not work, and a peer cluster's node only if no node of the region does. That node applies the
+original endpoint's policy, from its own host's copy.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ import math
 import random
 import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import msgspec
 
@@ -23,11 +25,12 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Node, State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import BUSY_SHARES, Client
-from deploy.control.service.clusters import ClusterStore
+from deploy.control.service.clusters import Cluster, ClusterStore, peer_policy_name
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor, not_active
 from deploy.server.node.file_limits import descriptor_limit
 from frontend.errors import SqlError
+from frontend.wire.handover import PeerEndpoint
 from journal.channel import Kind
 from journal.frames import read_frame, write_frame
 from journal.pending_connections import PendingConnections
@@ -75,6 +78,7 @@ class Relay:
         stalled_max = min(STALLED_MAX, self._count_max // 2)
         self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
         self._hosts: dict[asyncio.StreamWriter, str] = {}  # the other host of each relayed connection
+        self._targets: dict[Callable[[], None], Node] = {}  # by the function that ends a connection to them
         links.endpoint.serve(_CANCEL, lambda _, key, __: supervisor.cancel(*key))
         links.on_change.append(self._drop_orphans)
 
@@ -82,7 +86,7 @@ class Relay:
         """Pass a client to a node on this host if that needs no waiting, and return whether it was passed."""
         nodes = self._nodes(identifier)
         # Any other choice is left to `hand_over`. Drawing twice would favor the nodes on this host.
-        is_local = bool(nodes) and self._is_preferred(nodes[0], nodes)
+        is_local = bool(nodes) and nodes[0].slot.cluster == identifier and self._is_preferred(nodes[0], nodes)
         return is_local and self._supervisor.offer(nodes[0].identifier, client, message)
 
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
@@ -101,10 +105,11 @@ class Relay:
             hint="Use the endpoint of another region." if cluster.peers else "Try again later.",
         )
         for node in self._nodes(identifier):
+            sent = message if node.slot.cluster == identifier else self._from_peer(cluster, message)
             try:
                 if node.host == self._links.name:
-                    await self._supervisor.hand_over(node.identifier, client, message)
-                elif not await self._relay(node, client, message):
+                    await self._supervisor.hand_over(node.identifier, client, sent)
+                elif not await self._relay(node, client, sent):
                     continue
                 return
             except SqlError as error:
@@ -132,6 +137,15 @@ class Relay:
             except SqlError as error:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
 
+    def _from_peer(self, cluster: Cluster, message: Client) -> Client:
+        name, region = cluster.identifier, cluster.region
+        arn, host_name = (
+            self._settings.cluster_arn(cluster.account, name, region),
+            self._settings.endpoint(name, region),
+        )
+        endpoint = PeerEndpoint(name, arn, region, host_name, peer_policy_name(name))
+        return msgspec.structs.replace(message, endpoint=endpoint)
+
     def _nodes(self, identifier: str) -> list[Node]:
         """Return the nodes that can serve a cluster's clients, in the order in which to try them."""
         if (cluster := self._state.clusters.get(identifier)) is None or not cluster.takes_clients:
@@ -139,7 +153,7 @@ class Relay:
         nodes = [
             node
             for node in self._state.placements[cluster.placement].all_nodes
-            if node.slot.cluster == identifier and node.state == "member" and self._links.is_up(node.host)
+            if node.state == "member" and self._links.is_up(node.host)
             if not self._links.present[node.host].is_outdated
             if node.slot.role == "full" or self._loads.of(node).is_ready
         ]
@@ -147,11 +161,13 @@ class Relay:
         placement = self._state.placements[cluster.placement]
         nodes = [node for node in nodes if self._links.can_run(node.host, placement)] or nodes
 
-        def rank(node: Node) -> tuple[bool, float]:
+        def rank(node: Node) -> tuple[float, ...]:
             load = self._loads.of(node)
+            is_down = node.host in self._links.late or self._loads.is_behind(node, nodes)
+            tier = is_down, node.slot.cluster != identifier, node.is_standby
             if self._is_preferred(node, nodes):
-                return False, 0.0
-            return not load.is_ready, random.expovariate(WEIGHT_MIN + 1 - load.busy)
+                return *tier, False, 0.0
+            return *tier, not load.is_ready, random.expovariate(WEIGHT_MIN + 1 - load.busy)
 
         return sorted(nodes, key=rank)
 
@@ -159,7 +175,9 @@ class Relay:
         """Check whether a node is on this host, which saves the relaying, and there is no load to spread."""
         load = self._loads.of(node)
         is_busy = load.busy > BUSY_SHARES[1] and load.active_count > 1
-        is_spread = is_busy or any(each.slot.role == "gateway" for each in nodes)
+        is_spread = is_busy or any(
+            each.slot.role == "gateway" and each.slot.cluster == node.slot.cluster for each in nodes
+        )
         return node.host == self._links.name and not is_spread
 
     async def _relay(self, node: Node, client: socket.socket, message: Client) -> bool:
@@ -168,11 +186,15 @@ class Relay:
         with contextlib.ExitStack() as closing:
             try:
                 async with asyncio.timeout(self._settings.wake_seconds_max + CONNECT_SECONDS_MAX):
-                    async with self._connecting, asyncio.timeout(CONNECT_SECONDS_MAX):
-                        if not self._links.is_up(host.name):
+                    async with self._connecting, asyncio.timeout(CONNECT_SECONDS_MAX) as limit:
+                        if not self._links.is_up(host.name) or self._is_replaced(node):
                             return False
-                        reader, writer = await SystemNetwork().connect(f"{RELAY}@{host.address}", host.port, self._tls)
+                        with self._watched(node, lambda: None if limit.expired() else limit.reschedule(0)):
+                            reader, writer = await SystemNetwork().connect(
+                                f"{RELAY}@{host.address}", host.port, self._tls
+                            )
                     closing.callback(writer.close)
+                    closing.enter_context(self._watched(node, writer.transport.abort))
                     closing.enter_context(self._counted(writer, host.name))
                     write_frame(writer, msgspec.msgpack.encode((self._links.name, node.identifier, message)))
                     if refusal := await read_frame(reader):
@@ -198,11 +220,31 @@ class Relay:
         finally:
             del self._hosts[writer]
 
+    @contextlib.contextmanager
+    def _watched(self, node: Node, end: Callable[[], None]) -> Iterator[None]:
+        self._targets[end] = node
+        try:
+            yield
+        finally:
+            del self._targets[end]
+
+    def _is_replaced(self, node: Node) -> bool:
+        """Check whether a node's host is late, and its region has another member to which its clients can go."""
+        links = self._links
+        if node.host not in links.late or (cluster := self._state.clusters.get(node.slot.cluster)) is None:
+            return False
+        placement = self._state.placements[cluster.placement]
+        hosts = {each.host for each in placement.siblings(node) if each.state == "member"}
+        return any(links.can_run(name, placement) for name in hosts - links.late)
+
     def _drop_orphans(self) -> None:
         """End the connections through hosts that have fallen silent, so that clients reconnect and locks are freed."""
         for writer, host in self._hosts.items():
             if host not in self._links.present:
                 writer.transport.abort()
+        for end, node in self._targets.items() if self._links.late else ():
+            if self._is_replaced(node):
+                end()
 
 
 async def _copy(

@@ -2,46 +2,41 @@
 
     plan ─▶ joining ──add, catch up, promote──▶ member          plan ─▶ leaving ──remove──▶ gone (`set_aside`)
 
+In a slot that may have a standby, a node joins as that, and gets the vote if no other member of the slot has it.
+
 Each placement is the task of its *steward*: the first host that has a working full member of it. Two hosts may both
 believe that they are. That is safe, because plans are transactions, and each step can be repeated.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
 from collections import Counter
 from functools import partial
-from typing import Literal
 
 from msgspec.structs import replace
 
 from deploy.control.fleet.control import Control
-from deploy.control.fleet.links import Links, Unavailable
-from deploy.control.fleet.nodes import RETIRE, member_setting
-from deploy.control.fleet.placement import Capacity, plan
+from deploy.control.fleet.links import Links
+from deploy.control.fleet.member_orders import MemberOrders
+from deploy.control.fleet.nodes import RETIRE
+from deploy.control.fleet.placement import Capacity, plan, with_voter
 from deploy.control.fleet.state import Changes, Node, Placement
 from deploy.control.fleet.tasks import Tasks, log_failure
-from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore, Failure
+from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, Failure
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
-from deploy.server.admin.api import MemberOrder, send_admin_request
-from journal.channel import Kind
 
 logger = logging.getLogger(__name__)
 
 REPAIRS_MAX = 2
 """How many placements a host works on at a time. The system cluster does not wait for them."""
 CHECK_SECONDS = 0.5
-STEP_SECONDS_MAX = 30.0
-"""After this time a step makes way for other placements. A member that is catching up continues later."""
 PAUSE_SECONDS = 5.0
 WAKE_PERIOD_SECONDS = 600.0
 CATCH_UPS_MAX = 3
 """How often in each such period a cluster is woken for a member that lags."""
-_POLL_SECONDS = 0.1
-_ORDER = Kind[tuple[str, str, MemberOrder], bool]("member order")
 
 
 class Repair:
@@ -61,6 +56,7 @@ class Repair:
         tasks: Tasks,
         store: ClusterStore,
         supervisor: Supervisor,
+        orders: MemberOrders,
     ) -> None:
         self.lost: frozenset[str] = frozenset()
         self.is_paused = False
@@ -71,6 +67,7 @@ class Repair:
         self._tasks = tasks
         self._store = store
         self._supervisor = supervisor
+        self._orders = orders
         self._silent_since: dict[str, float] = {}
         self._running: set[str] = set()
         self._tried_at: dict[str, float] = {}
@@ -79,7 +76,6 @@ class Repair:
         self._wake_counts: Counter[str] = Counter()
         self._failing_since: dict[tuple[str, str], float] = {}  # by host and placement
         self._broken: set[tuple[str, str]] = set()  # those that have failed for `host_lost_seconds`
-        links.serve(_ORDER, self._serve_order)
         tasks.repeat("check the fleet's clusters", self._check, CHECK_SECONDS)
 
     def steward(self, placement: Placement) -> Node | None:
@@ -159,10 +155,18 @@ class Repair:
         return "ACTIVE" if placement.key == SYSTEM else self._state.clusters[placement.key].status
 
     def _next(self, placement: Placement) -> Node | None:
-        """Return a node whose joining or leaving can proceed."""
+        """Return a node whose joining or leaving can proceed, or a standby whose slot has no voter."""
+        filled = [node.slot for node in placement.voters]
+        successors = [node for node in self._working(placement) if node.slot not in filled]
         leaving = [node for node in placement.nodes if node.state == "leaving"]
         joining = [node for node in placement.nodes if node.state == "joining" and self._links.is_up(node.host)]
-        return next(iter(leaving + joining), None)
+        joining.sort(key=lambda node: node.is_standby and node.slot in filled)
+        return next(iter(successors + leaving + joining), None)
+
+    def _working(self, placement: Placement) -> list[Node]:
+        return [
+            each for each in placement.nodes if each.state == "member" and self._links.can_run(each.host, placement)
+        ]
 
     def _is_reachable(self, placement: Placement) -> bool:
         return all(self._links.can_run(node.host, placement) for node in placement.nodes)
@@ -188,11 +192,11 @@ class Repair:
         return node if not count and (takes_over or node.identifier in supervisor.failing) else None
 
     def _unfit(self, placement: Placement) -> Node | None:
-        """Return a node that can never run again, if a majority of the members can."""
-        links, members = self._links, [node for node in placement.nodes if node.state == "member"]
+        """Return a node that can never run again, if a majority of the voters can."""
+        links, voters = self._links, placement.voters
         for node in placement.nodes:
             if links.is_up(node.host) and (placement.key, node.number) in links.present[node.host].unfit:
-                return node if 2 * sum(links.can_run(each.host, placement) for each in members) > len(members) else None
+                return node if 2 * sum(links.can_run(each.host, placement) for each in voters) > len(voters) else None
         return None
 
     def _planned(self, placement: Placement, capacity: Capacity) -> Placement:
@@ -230,21 +234,27 @@ class Repair:
         if (node := self._next(placement)) is None:
             if not (release := self._new_release(placement)):
                 return False
-            for each in placement.nodes:  # a repeated promotion waits until the member has caught up
-                await self._order(placement, "promote", each)
+            for each in placement.nodes:
+                await self._orders.send(placement, "confirm", each)
             done = replace(placement, release=release)
+        elif node.state == "member":
+            await self._orders.give_vote(placement, node)
+            done = with_voter(placement, node)
         elif node.state == "joining":
             for each in placement.nodes:  # a node that runs but has not been added would fill the log with refusals
                 if each.state == "joining":
-                    await self._order(placement, "add", each)
-            await self._order(placement, "promote", node)
+                    await self._orders.send(placement, "add", each)
+            await self._orders.send(placement, "confirm" if node.is_standby else "promote", node)
             nodes = [replace(each, state="member") if each == node else each for each in placement.nodes]
             done = replace(placement, nodes=tuple(nodes))
             logger.info("cluster %s: added a member on host %s", key, node.host)
         else:
+            for each in self._working(placement):
+                if each in placement.siblings(node) and not each.is_standby:  # a takeover may not be recorded yet
+                    await self._orders.give_vote(placement, each)
             if self._is_reachable(placement):
                 await self._links.call(node.host, RETIRE, (node.identifier, node.number))
-            await self._order(placement, "remove", node)
+            await self._orders.send(placement, "remove", node)
             done = replace(placement, nodes=tuple([each for each in placement.nodes if each != node]))
             logger.info("cluster %s: removed the member on host %s", key, node.host)
         await self._control.change(lambda: {("placement", key): done} if self._is_current(placement) else {})
@@ -266,7 +276,7 @@ class Repair:
         node = self.steward(placement) if placement is not None else None
         if placement is None or node is None or (local := self._store.get(node.identifier)) is None:
             return {}
-        is_complete = sum(each.state == "member" for each in placement.nodes) >= len(placement.slots)
+        is_complete = len(placement.voters) >= len(placement.slots)
         return {
             ("cluster", each.identifier): replace(
                 each, status=local.status, failure=local.failure, recoverable_since=local.recoverable_since
@@ -274,26 +284,3 @@ class Repair:
             for each in filter(None, [self._state.clusters.get(slot.cluster) for slot in placement.slots])
             if each.status == "CREATING" and (is_complete or local.status == "FAILED")
         }
-
-    async def _order(self, placement: Placement, change: Literal["add", "promote", "remove"], node: Node) -> None:
-        """Offer a membership change to each member until the leader has committed it. Raise Unavailable otherwise."""
-        member = member_setting(placement, node, self._state.hosts[node.host])
-        order = MemberOrder(change, member.name, member.host, member.port, member.witness, is_repeatable=True)
-        deadline, reasons = time.monotonic() + STEP_SECONDS_MAX, {}
-        while time.monotonic() < deadline and self._is_current(placement):
-            for each in placement.nodes:
-                try:
-                    await self._links.call(each.host, _ORDER, (each.identifier, placement.journal, order))
-                    return
-                except Unavailable as error:
-                    reasons[each.host] = f"host {each.host}: {error}"
-            await asyncio.sleep(_POLL_SECONDS)
-        raise Unavailable(f"{change} {member.name}: {'; '.join(reasons.values()) or 'the plan has changed'}")
-
-    async def _serve_order(self, request: tuple[str, str, MemberOrder]) -> bool:
-        identifier, journal, order = request
-        record = self._store.get(identifier)
-        if record is None or record.membership is None or record.membership.journal != journal:
-            raise Unavailable("it has no such member yet")
-        await asyncio.to_thread(send_admin_request, self._store.directory(identifier) / DATA_NAME, order)
-        return True

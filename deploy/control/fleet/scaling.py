@@ -161,7 +161,8 @@ class Scaler:
 
     def _nodes(self, role: Role, states: Collection[str] = ("joining", "member", "leaving")) -> list[Node]:
         slot = replace(self._slot, role=role)
-        return [node for node in self._placement.all_nodes if node.slot == slot and node.state in states]
+        nodes = self._placement.all_nodes
+        return [node for node in nodes if node.slot == slot and node.state in states and not node.is_standby]
 
     def _has_lasted(self, name: object, seconds: float, *, holds: bool) -> bool:
         """Check whether the condition with this name has held in every step for so long."""

@@ -64,13 +64,18 @@ class Slot(msgspec.Struct, frozen=True):
 
 
 class Node(msgspec.Struct, frozen=True):
-    """A node of a journal on one host. A member's state only moves forward, so an outdated repair does no harm."""
+    """A node of a journal on one host. A member's state only moves forward, so an outdated repair does no harm.
+
+    Attributes:
+        is_standby: It is a full member without a vote. Raft decides that, and this follows within seconds (`takeover`).
+    """
 
     number: int
     host: str
     slot: Slot
     state: Literal["joining", "member", "leaving"] = "member"
     is_founder: bool = False
+    is_standby: bool = False
 
     @property
     def name(self) -> str:
@@ -113,6 +118,21 @@ class Placement(msgspec.Struct, frozen=True):
     def key(self) -> str:
         """Return the name of its row, which `Cluster.placement` refers to."""
         return self.slots[0].cluster
+
+    @property
+    def voters(self) -> list[Node]:
+        """Return the members that neither join nor leave, without the standbys."""
+        return [node for node in self.nodes if node.state == "member" and not node.is_standby]
+
+    @property
+    def standby_slots(self) -> list[Slot]:
+        """Return the slots that are alone behind an endpoint, and so get a standby if there is a host for it."""
+        return [slot for slot in self.slots if slot.role == "full" and self.slots.count(slot) == 1]
+
+    def siblings(self, node: Node) -> list[Node]:
+        """Return the other nodes with which a node shares one vote."""
+        nodes = self.nodes if node.slot in self.standby_slots else ()
+        return [each for each in nodes if each.slot == node.slot and each.number != node.number]
 
 
 Table = Literal["host", "cluster", "placement", "key"]

@@ -119,9 +119,11 @@ class _Call:
         self._files = files
         self._held = held
 
-    def verify_token(self, text: str) -> SignedToken:
+    def verify_token(self, text: str, region: str) -> SignedToken:
+        if region not in (self._broker.region, *(each.region for each in self._cluster.peer_clusters)):
+            raise PermissionError("the cluster has no endpoint in this region")
         with self._broker.lock:
-            token = verify_token(text, self._broker.keys, self._broker.region)
+            token = verify_token(text, self._broker.keys, region)
         return token._replace(key=replace(token.key, secret=""))
 
     def find_key(self, key_id: str) -> AccessKey | None:

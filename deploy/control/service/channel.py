@@ -19,6 +19,7 @@ from deploy.server.config import Config
 from deploy.server.confinement import Confinement
 from frontend.offload.channel import PICKLE, Codec
 from frontend.wire.handover import Client as Client
+from journal.configuration import MEMBERS_MAX
 from journal.settings import AppliedBy
 
 BUSY_SHARES = (0.3, 0.7)
@@ -96,7 +97,7 @@ class StorageState(msgspec.Struct, frozen=True):
 
 
 class NodeLoad(msgspec.Struct, omit_defaults=True):
-    """What the fleet scales a cluster by. Only members report the last three fields.
+    """What the fleet scales a cluster and routes its clients by. Only members report the last four fields.
 
     Attributes:
         busy: The share of its time, from 0 to 1, in which the node has run or waited for a core.
@@ -105,6 +106,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         size_bytes: The approximate size of all tables and indexes.
         uses_columns: It has recently run an analytic query on columns.
         storage: The storage nodes in the range map, by name.
+        voters: The names of the voting members, according to its log.
     """
 
     busy: float = 0.0
@@ -114,6 +116,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     size_bytes: int = 0
     uses_columns: bool = False
     storage: dict[str, StorageState] = {}
+    voters: Annotated[frozenset[Label], msgspec.Meta(max_length=MEMBERS_MAX)] = frozenset()
 
 
 class Status(msgspec.Struct, frozen=True):

@@ -233,7 +233,7 @@ class _ClusterProcess:
                 is_refusal, is_paused = True, self._demand == "none"
                 if self._demand == "active":
                     self._begin_transition("ending", self._end_demand())
-            if time.monotonic() >= heartbeat_at:
+            if time.monotonic() >= heartbeat_at or meter.is_outdated(load):
                 private_bytes, heartbeat_at, sent = self._memory_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
                 load = meter.measure()
             status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused, load)

@@ -2,6 +2,7 @@
 
     DIR/clusters/ID/cluster.json   the record, which is the only source of truth
                     policy.json    the record's policy alone, for the cluster's process; empty if there is none
+                    policy-ID.json the same for each peer of a multi-region cluster
                     wake-at        when the cluster must run again (`wake_file.py`)
                     data/          the node's data directory; a cluster that has never been awake has none
     DIR/clusters/set-aside/        the directories of removed members (`deploy.control.fleet.set_aside`)
@@ -64,6 +65,14 @@ _NODE_ROLES = {
 }
 
 
+class PeerCluster(msgspec.Struct, frozen=True):
+    """Another cluster with the same journal. Its clients come to this node while their region has none that works."""
+
+    identifier: str
+    region: str
+    policy: str
+
+
 class Membership(msgspec.Struct, frozen=True):
     """The place of a host's node in a replicated cluster (`deploy.control.fleet`).
 
@@ -80,6 +89,7 @@ class Membership(msgspec.Struct, frozen=True):
     members: tuple[MemberSetting, ...]
     credentials: tuple[str, str] = ("", "")
     conflict_window_seconds: int = 300
+    peers: tuple[PeerCluster, ...] = ()
 
     @property
     def is_member(self) -> bool:
@@ -187,6 +197,17 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         return SYSTEM if self.identifier == SYSTEM else self.account
 
     @property
+    def peer_clusters(self) -> tuple[PeerCluster, ...]:
+        """Return the other clusters whose clients the node of this record may serve."""
+        return self.membership.peers if self.membership is not None else ()
+
+    @property
+    def policy_files(self) -> dict[str, bytes]:
+        """Return the contents of the files from which the cluster's process reads policies, by name."""
+        peers = {peer_policy_name(each.identifier): each.policy.encode() for each in self.peer_clusters}
+        return {POLICY_NAME: self.policy.encode(), **peers}
+
+    @property
     def takes_clients(self) -> bool:
         """Check whether the cluster may be woken."""
         return self.status in ("ACTIVE", "PENDING_DELETE")
@@ -214,6 +235,11 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 def cluster_of(identifier: str) -> str:
     """Return the cluster that a record belongs to. In a fleet, all nodes but full members have records ID-NUMBER."""
     return identifier.partition("-")[0]
+
+
+def peer_policy_name(identifier: str) -> str:
+    """Return the name of the file with the policy of a `PeerCluster`."""
+    return f"policy-{identifier}.json"
 
 
 def new_identifier() -> str:
@@ -318,7 +344,9 @@ class ClusterStore:
             if self.isolation is not None:
                 self.isolation.admit(directory, cluster.owner)
         else:
-            await asyncio.to_thread(self._replace, directory, cluster, with_policy=cluster.policy != old.policy)
+            await asyncio.to_thread(
+                self._replace, directory, cluster, with_policy=cluster.policy_files != old.policy_files
+            )
         self._clusters[cluster.identifier] = cluster
 
     async def erase(self, identifier: str) -> None:
@@ -369,8 +397,8 @@ class ClusterStore:
         cluster = msgspec.json.decode((directory / RECORD_NAME).read_bytes(), type=Cluster)
         if cluster.identifier != directory.name:
             raise ValueError(f"{RECORD_NAME} describes cluster {cluster.identifier}")
-        policy = directory / POLICY_NAME
-        if not policy.exists() or policy.read_bytes() != cluster.policy.encode():
+        policies = {directory / name: content for name, content in cluster.policy_files.items()}
+        if any(not file.exists() or file.read_bytes() != content for file, content in policies.items()):
             _write(directory, cluster, with_policy=True)
         if self._settings.isolate_accounts:  # earlier releases wrote these with mode 0600
             for name in (POLICY_NAME, *(CREDENTIAL_NAMES if cluster.membership is not None else ())):
@@ -384,7 +412,7 @@ def _write(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
         contents = dict(zip(CREDENTIAL_NAMES, map(str.encode, cluster.membership.credentials), strict=True))
     contents[RECORD_NAME] = msgspec.json.format(msgspec.json.encode(cluster))
     if with_policy:
-        contents[POLICY_NAME] = cluster.policy.encode()
+        contents |= cluster.policy_files
     # All files are written before any is renamed, so that a full disk changes none.
     for name, content in contents.items():
         with (directory / (name + _TEMPORARY)).open("wb") as file:

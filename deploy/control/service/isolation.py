@@ -97,11 +97,11 @@ class Isolation:
             os.chown(directory, -1, user_id)
             directory.chmod(DIRECTORY_MODE)
 
-    def node_config(self, config: Config, *, is_system: bool) -> Config:
-        """Return the settings of a confined node, after issuing or renewing a certificate for its endpoint alone."""
+    def node_config(self, config: Config, peer_endpoints: list[str], *, is_system: bool) -> Config:
+        """Return the settings of a confined node, after issuing or renewing a certificate for its endpoints alone."""
         file = Path(config.node.data_directory).with_name(CERTIFICATE_NAME)
         try:
-            ensure_server_certificate(file, self._settings.tls_directory, [config.endpoint_name])
+            ensure_server_certificate(file, self._settings.tls_directory, [config.endpoint_name, *peer_endpoints])
         except CertificateError as error:
             raise OSError(str(error)) from error
         file.chmod(0o644)

@@ -23,6 +23,13 @@ class LoadMeter:
         self._batches: dict[int, int] = {}  # by the id() of each connection
         self._measured = time.monotonic(), _runnable_seconds()
 
+    def is_outdated(self, load: NodeLoad | None) -> bool:
+        """Check whether a member's readiness or voters have changed since a report. A failover waits for those."""
+        node = self._node
+        if load is None or node.member is None:
+            return False
+        return (load.is_ready, load.voters) != (node.is_ready, node.replica.consensus.voters)
+
     def measure(self) -> NodeLoad | None:
         """Return the load since the last call, or None if the node has no peers or runs no SQL."""
         node, journal, services = self._node, self._node.journal, self._node.services
@@ -44,6 +51,7 @@ class LoadMeter:
             load.size_bytes = sum(database_bytes(catalog, sizes) for catalog in view.catalogs.by_database.values())
             load.uses_columns = services.columns.was_used_within(COLUMNS_SECONDS)
             load.storage = {each.name: _storage_state(each, overview) for each in overview.nodes}
+            load.voters = node.replica.consensus.voters
         return load
 
 

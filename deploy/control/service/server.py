@@ -68,8 +68,8 @@ class Fleet(Adopter, Protocol):
     async def join(self) -> None:
         """Wait until the host can serve clients."""
 
-    def leave(self) -> None:
-        """Tell the other hosts that this one is stopping."""
+    async def leave(self) -> None:
+        """Tell the other hosts that this one is stopping, and let them take over."""
 
     async def close(self) -> None:
         """End all work, after the clusters have stopped."""
@@ -171,7 +171,7 @@ async def _serve(
         for cluster in store.all():  # resumes interrupted copies and deletions
             lifecycle.follow(None, cluster)
         if fleet is not None:
-            closing.callback(fleet.leave)
+            closing.push_async_callback(fleet.leave)
             await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
             if stop.is_set():
                 return

@@ -268,9 +268,9 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         for_target = self.refusal("stream_targets_allowed", account, "streamArn", target_arn)
         return for_target or self.refusal("stream_roles_allowed", account, "roleArn", role_arn)
 
-    def endpoint(self, identifier: str) -> str:
-        """Return the host name of a cluster."""
-        return f"{identifier}.{self.zone}"
+    def endpoint(self, identifier: str, region: str = "") -> str:
+        """Return the host name of a cluster, by default in this service's region."""
+        return f"{identifier}.dsql.{region or self.region}.{self.domain}"
 
     def cluster_arn(self, account: str, identifier: str, region: str = "") -> str:
         """Return the ARN of an account's cluster, by default in this service's region."""

@@ -283,7 +283,11 @@ class Supervisor:
             if cluster.process is not None and (record := self._store.get(identifier)) is not None:
                 try:
                     if (isolation := self._store.isolation) is not None:
-                        isolation.node_config(self._store.node_config(record), is_system=identifier == SYSTEM)
+                        isolation.node_config(
+                            self._store.node_config(record),
+                            self._peer_endpoints(record),
+                            is_system=identifier == SYSTEM,
+                        )
                 except OSError as error:
                     logger.error("cluster %s: could not renew its certificate: %s", identifier, error)
                 cluster.process.channel.offer(Reload())
@@ -453,6 +457,9 @@ class Supervisor:
 
     # ── processes ──────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def _peer_endpoints(self, record: Cluster) -> list[str]:
+        return [self._settings.endpoint(each.identifier, each.region) for each in record.peer_clusters]
+
     def _start(self, cluster: _Cluster) -> None:
         record = self._store.get(cluster.identifier)
         assert record is not None
@@ -474,7 +481,9 @@ class Supervisor:
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
             if (isolation := self._store.isolation) is not None:
-                config = isolation.node_config(config, is_system=record.identifier == SYSTEM)
+                config = isolation.node_config(
+                    config, self._peer_endpoints(record), is_system=record.identifier == SYSTEM
+                )
                 confinement = isolation.confine(self._store.directory(record.identifier), record.owner)
                 start = replace(start, config=config, confinement=confinement)
             process = _Process(

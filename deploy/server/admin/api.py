@@ -95,18 +95,24 @@ class ControlFile(msgspec.Struct):
     is_partial: bool = False
 
 
+MemberChange = Literal["add", "confirm", "promote", "demote", "remove"]
+
+
 class MemberOrder(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """Request to add a learner (with its address), promote a learner, or remove a member.
+    """Request to add a learner (with its address), promote a learner, demote a voter, or remove a member.
 
     With `is_repeatable`, a change that is already committed succeeds, and a leader that is to be removed steps down.
+    A voter is demoted only while its `successor` votes. `confirm` changes nothing: it succeeds if it is repeatable and
+    the member has caught up.
     """
 
-    change: Literal["add", "promote", "remove"]
+    change: MemberChange
     name: str
     host: str = ""
     port: int = 0
     witness: bool = False
     is_repeatable: bool = False
+    successor: str = ""
 
 
 class LeaderOrder(msgspec.Struct, forbid_unknown_fields=True):

@@ -106,8 +106,12 @@ class AdminHandlers:
         if order.is_repeatable and replica.is_leader:
             if await self._is_committed(replica, order):
                 return _answer("")
-            if (order.change, order.name) == ("remove", replica.name):
-                await self._decided(lambda callback: replica.members.transfer(None, callback))
+            if order.change in ("demote", "remove") and order.name == replica.name:
+                await self._decided(lambda callback: replica.members.transfer(order.successor or None, callback))
+        if order.change == "confirm":
+            return _answer(f"{order.name} is not known to have caught up")
+        if order.change == "demote" and order.successor not in replica.membership.configuration.voters:
+            return _answer(f"{order.name} keeps its vote, because its successor has none")
         if order.change == "remove" and replica.is_leader and replica.transport.may_be_last_with_tables(order.name):
             ranges = self._control.placer.overview().ranges if self._control.placer is not None else []
             if not ranges or not all(any(one.state == "serving" for one in each.replicas) for each in ranges):
@@ -126,9 +130,18 @@ class AdminHandlers:
         if failure is not None or replica.members.change_refusal:
             return False
         if (known := replica.membership.configuration.member(order.name)) is None:
-            return order.change == "remove"
-        is_caught_up = known.name == replica.name or replica.consensus.is_caught_up(known.name)
-        return order.change == "add" or (order.change == "promote" and known.voter and is_caught_up)
+            return order.change in ("demote", "remove")
+        consensus = replica.consensus
+        is_caught_up = known.name == replica.name or (
+            consensus.is_caught_up(known.name) and consensus.matched_index(known.name) >= known.added[1]
+        )
+        return {
+            "add": True,
+            "confirm": is_caught_up,
+            "promote": known.voter and is_caught_up,
+            "demote": not known.voter,
+            "remove": False,
+        }[order.change]
 
     async def _leader(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, LeaderOrder)

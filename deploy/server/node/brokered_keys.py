@@ -22,10 +22,10 @@ class BrokeredKeys(AccessKeys):
         return key
 
 
-def verify_token(text: str, _keys: AccessKeys, _region: str) -> SignedToken:
-    """Do what `sigv4.verify_token` does, with the service's keys and region."""
+def verify_token(text: str, _keys: AccessKeys, region: str) -> SignedToken:
+    """Do what `sigv4.verify_token` does, with the service's keys."""
     try:
-        return confinement.call(SignedToken, "verify_token", text.encode(errors="replace").decode())
+        return confinement.call(SignedToken, "verify_token", text.encode(errors="replace").decode(), region)
     except OSError as error:
         match error:
             case confinement.Refusal(kind=NotSigned.__name__):

@@ -33,6 +33,7 @@ from frontend.wire.auth.hba import AccessRule, Caller, NameMapping, parse_addres
 from frontend.wire.auth.password_cache import PasswordCache
 from frontend.wire.auth.scram import password_failure
 from frontend.wire.auth.throttling import LoginThrottle
+from frontend.wire.handover import PeerEndpoint
 
 logger = logging.getLogger(__name__)
 
@@ -138,6 +139,9 @@ class IamVerifier(Protocol):
 
     def verify(self, caller: Caller, text: str, roles: Roles) -> Credential:
         """Check that a token lets the client log in. Raise AccessDenied if it does not."""
+
+    def at(self, endpoint: PeerEndpoint) -> IamVerifier:
+        """Return the verifier for the clients of a peer cluster."""
 
     def is_password(self, text: str) -> bool:
         """Check whether a client's secret is to be verified as a password."""
@@ -303,8 +307,8 @@ class Authenticator:
         """
         if rule.method != "iam":
             return await self._verify_throttled(rule, caller, origin, secret)
-        iam = self.access.iam
-        assert iam is not None
+        assert self.access.iam is not None
+        iam = self.access.iam if caller.endpoint is None else self.access.iam.at(caller.endpoint)
         if not iam.is_password(secret):
             # Not throttled: a signature is cheap to check and cannot be guessed, and test suites send many bad ones.
             return iam.verify(caller, secret, self.roles)

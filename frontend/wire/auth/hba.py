@@ -26,6 +26,8 @@ from typing import Literal, NamedTuple, TypeVar, cast, get_args
 
 import re2
 
+from frontend.wire.handover import PeerEndpoint
+
 Method = Literal["trust", "reject", "scram-sha-256", "md5", "password", "peer", "cert", "token", "iam"]
 ConnectionType = Literal["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"]
 Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
@@ -60,6 +62,7 @@ class Caller(NamedTuple):
         address: The numeric IP address, or None on a Unix socket.
         is_sender: Whether this is a replication connection that is not bound to a database.
         is_private: Whether the client came through an HTTP port or a relay, either on loopback or with TLS.
+        endpoint: See `Client.endpoint`.
     """
 
     user: str
@@ -68,6 +71,7 @@ class Caller(NamedTuple):
     is_encrypted: bool
     is_sender: bool = False
     is_private: bool = False
+    endpoint: PeerEndpoint | None = None
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
@@ -20,6 +20,7 @@ from frontend.wire.auth.admission import AccessDenied, Credential, Roles
 from frontend.wire.auth.hba import Caller
 from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, read_policy
 from frontend.wire.auth.sigv4 import InvalidSignature, NotSigned, SignedToken, verify_token
+from frontend.wire.handover import PeerEndpoint
 
 logger = logging.getLogger(__name__)
 
@@ -50,6 +51,12 @@ class IamLogin:
     memberships: Memberships = NO_MEMBERSHIPS
     accepts_passwords: bool = False
     verify_signature: Callable[[str, AccessKeys, str], SignedToken] = verify_token
+
+    def at(self, endpoint: PeerEndpoint) -> IamLogin:
+        """Return the verifier for the clients of a peer cluster. It refuses all if that one's policy is missing."""
+        assert self.policy_file is not None
+        file = self.policy_file.with_name(endpoint.policy_name)
+        return replace(self, policy_file=file, arn=endpoint.arn, region=endpoint.region, endpoint=endpoint.host_name)
 
     def is_password(self, text: str) -> bool:
         """Check whether a client's secret is to be verified as a password."""

@@ -1,0 +1,126 @@
+"""Gives a region's vote to its standby when the voter fails or its host stops.
+
+    voter + standby ──promote the standby──▶ two voters ──demote the other──▶ standby + voter
+
+The standby's host decides, from the voters that its own node reports. A takeover therefore needs no system cluster,
+and one that was interrupted is finished. `Node.is_standby` follows afterward. A cluster that sleeps is left alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Iterator
+
+from deploy.control.fleet.links import Links
+from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.member_orders import MemberOrders
+from deploy.control.fleet.placement import with_voter
+from deploy.control.fleet.state import Changes, Node, Placement, State
+from deploy.control.fleet.tasks import RETRY_SECONDS, Tasks, log_failure
+from deploy.control.service.clusters import cluster_of
+from deploy.control.service.supervisor import Supervisor
+
+logger = logging.getLogger(__name__)
+
+CHECK_SECONDS = 0.25
+TAKEOVER_SECONDS = 10.0
+"""How long a voter keeps its vote while it is of no use. The standby serves the clients in the meantime."""
+TAKEOVERS_MAX = 16
+"""How many votes a host takes at a time."""
+STOP_SECONDS_MAX = 10.0
+"""How long a host that stops waits for the standbys to take its votes."""
+
+
+class Takeover:
+    """The part of one host in the takeovers of its region."""
+
+    def __init__(
+        self, state: State, links: Links, tasks: Tasks, supervisor: Supervisor, loads: Loads, orders: MemberOrders
+    ) -> None:
+        self._state = state
+        self._links = links
+        self._tasks = tasks
+        self._supervisor = supervisor
+        self._loads = loads
+        self._orders = orders
+        self._heard_at: dict[str, float] = {}  # by host
+        self._useless_since: dict[Node, float] = {}
+        self._running: set[str] = set()
+        tasks.repeat("check the voters of this region", self._check, CHECK_SECONDS)
+
+    def changes(self) -> Changes:
+        """Return the placements that do not show yet that a node on this host is its region's voter."""
+        return {
+            ("placement", placement.key): changed
+            for placement, node, voters in self._ready_nodes()
+            if voters == [node] and (changed := with_voter(placement, node)) != placement
+        }
+
+    async def wait_for_standbys(self) -> None:
+        """Wait until this host, which has announced that it stops, has no vote that a standby could take."""
+        deadline = time.monotonic() + STOP_SECONDS_MAX
+        while time.monotonic() < deadline and any(  # noqa: ASYNC110 - there is no event to wait for
+            each.state == "member" and self._links.is_up(each.host) and self._loads.of(each).is_ready
+            for placement, node, voters in self._ready_nodes()
+            if node in voters
+            for each in placement.siblings(node)
+        ):
+            await asyncio.sleep(CHECK_SECONDS)
+
+    def _ready_nodes(self) -> Iterator[tuple[Placement, Node, list[Node]]]:
+        """Yield each ready member on this host whose slot may have a standby, with the voters of that slot."""
+        for identifier, load in self._loads.by_host[self._links.name].items():
+            cluster = self._state.clusters.get(cluster_of(identifier))
+            if cluster is None or not load.is_ready or not (placement := self._state.placements.get(cluster.placement)):
+                continue
+            for node in placement.nodes:
+                is_own = (node.host, node.identifier, node.state) == (self._links.name, identifier, "member")
+                if is_own and node.slot in placement.standby_slots:
+                    nodes = (node, *placement.siblings(node))
+                    yield placement, node, [each for each in nodes if each.name in load.voters]
+
+    async def _check(self) -> None:
+        now, links, hosts = time.monotonic(), self._links, self._state.hosts
+        if links.name not in hosts or not links.is_up(links.name):
+            return
+        links.probe([name for name, host in hosts.items() if host.region == hosts[links.name].region])
+        heard = links.present.keys() - links.late
+        self._heard_at = {name: now if name in heard else self._heard_at.get(name, now) for name in hosts}
+        earlier, self._useless_since = self._useless_since, {}
+        for placement, node, voters in self._ready_nodes():
+            others = [each for each in voters if each != node]
+            for each in others:
+                if self._is_useless(placement, each, node):
+                    self._useless_since[each] = earlier.get(each, self._heard_at[each.host])
+            is_interrupted = node.is_standby and node in voters
+            is_due = voters != [node] and (is_interrupted or all(self._must_yield(each, now) for each in others))
+            if is_due and placement.key not in self._running and len(self._running) < TAKEOVERS_MAX:
+                self._running.add(placement.key)
+                self._tasks.spawn(self._take(placement, node))
+
+    def _is_useless(self, placement: Placement, voter: Node, own: Node) -> bool:
+        """Check whether a voter is down, or has no clients while this host's node, which commits more slowly, has."""
+        present, load = self._links.present, self._loads.of(voter)
+        if voter.host not in present:
+            # If only the link between the two hosts has failed, they would take the vote from each other forever.
+            far = [present[each.host] for each in placement.nodes if each.slot != own.slot and each.host in present]
+            return not any(voter.host in each.hears for each in far)
+        return not load.is_ready or (self._loads.of(own).active_count > 0 and not load.active_count)
+
+    def _must_yield(self, voter: Node, now: float) -> bool:
+        is_stopping = voter.host in self._links.present and not self._links.is_up(voter.host)
+        return is_stopping or now - self._useless_since.get(voter, now) >= TAKEOVER_SECONDS
+
+    async def _take(self, placement: Placement, node: Node) -> None:
+        try:
+            async with self._supervisor.awake(node.identifier):  # the cluster must not fall asleep with four voters
+                await self._orders.give_vote(placement, node)
+                logger.info("cluster %s: the standby on this host has become the voter", node.identifier)
+                await asyncio.sleep(2 * RETRY_SECONDS)  # until the node's report and `changes` show it
+        except Exception as error:
+            log_failure(f"take over the vote in cluster {node.identifier}", error)
+            await asyncio.sleep(RETRY_SECONDS)
+        finally:
+            self._running.remove(placement.key)
