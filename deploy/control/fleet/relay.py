@@ -34,7 +34,6 @@ from frontend.wire.handover import PeerEndpoint
 from journal.channel import Kind
 from journal.frames import read_frame, write_frame
 from journal.pending_connections import PendingConnections
-from journal.runtime.host import SystemNetwork
 
 CONNECTING_MAX = 32
 CONNECT_SECONDS_MAX = 5.0
@@ -190,7 +189,7 @@ class Relay:
                         if not self._links.is_up(host.name) or self._is_replaced(node):
                             return False
                         with self._watched(node, lambda: None if limit.expired() else limit.reschedule(0)):
-                            reader, writer = await SystemNetwork().connect(
+                            reader, writer = await self._links.network.connect(
                                 f"{RELAY}@{host.address}", host.port, self._tls
                             )
                     closing.callback(writer.close)
