@@ -190,7 +190,8 @@ class Region:
         `JOIN_SECONDS_MAX`.
         """
         deadline = self._monotonic() + JOIN_SECONDS_MAX
-        awaited = self._connect({**(others or {}), **self._roster()})
+        peers = {**(others or {}), **self._roster()}  # a standby's first client must not wait for the lost voter
+        awaited = self._connect({name: peer for name, peer in peers.items() if name not in self.lost_at})
         has_answer = False
         while awaited and (seconds := deadline - self._monotonic()) > 0:
             await asyncio.wait(awaited, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)

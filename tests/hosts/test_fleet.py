@@ -253,7 +253,8 @@ def test_fifty_clusters_survive_faults_and_an_upgrade(operator: Operator, tmp_pa
             operator.interrupt("upgrade", following, operator.file("east2", UNFINISHED_FILE).exists)
             assert "east1: up to date" in operator.hosts("upgrade", "--yes", "--package", following)
     for placement in operator.status().placements:
-        assert ([node.state for node in placement.nodes], placement.release) == (["member"] * 3, "following")
+        assert ({node.state for node in placement.nodes}, placement.release) == ({"member"}, "following")
+        assert len(placement.voters) == 3
     for number, routes in enumerate(clusters):
         assert run(routes[0], "TABLE mark") == [(number,)]
     for load, routes in zip(loads, clusters, strict=False):

@@ -241,8 +241,8 @@ class Relay:
         for writer, host in self._hosts.items():
             if host not in self._links.present:
                 writer.transport.abort()
-        for end, node in self._targets.items() if self._links.late else ():
-            if self._is_replaced(node):
+        for end, node in self._targets.items():
+            if node.host not in self._links.present or self._is_replaced(node):
                 end()
 
 

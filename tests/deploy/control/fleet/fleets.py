@@ -22,7 +22,9 @@ from deploy.control.fleet.commands import STATUS, FleetStatus, ask
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.local import FleetFaults
+from deploy.control.fleet.state import Placement, State
 from deploy.control.service.settings import ServiceSettings
+from deploy.server.admin.api import ControlError, fetch_node_state
 from deploy.server.sandbox.local_cluster import parse_wan
 from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.service.aws import Dsql, Service
@@ -106,6 +108,16 @@ class Fleet:
             self.services[number].kill()
             self.stop(number)
 
+    def power_off(self, *numbers: int) -> None:
+        """Kill hosts together with their nodes, which would otherwise stop cleanly."""
+        parents = [psutil.Process(self.services[number].pid) for number in numbers]
+        processes = [each for parent in parents for each in (parent, *parent.children(recursive=True))]
+        for action in (psutil.Process.suspend, psutil.Process.kill):
+            for each in processes:
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    action(each)
+        self.kill(*numbers)
+
     def destroy(self, number: int) -> None:
         self.kill(number)
         until(lambda: shutil.rmtree(self.data(number), ignore_errors=True) or not self.data(number).exists())
@@ -145,6 +157,37 @@ class Fleet:
         [found] = [each for each in self.status().placements if each.key == cluster["identifier"]]
         numbers = {self.name(number): number for number in self.services}
         return [(numbers[node.host], node.state) for node in found.nodes]
+
+    def placement_of(self, number: int, cluster: Described) -> Placement:
+        """Return a cluster's placement from a host's copy of the state, for which no other host has to answer."""
+        key = ServiceSettings(data_directory=str(self.data(number))).read_fleet_key()
+        with contextlib.closing(State(self.data(number), key)) as state:
+            return state.placements[state.clusters[cluster["identifier"]].placement]
+
+    def voter_of(self, cluster: Described) -> int:
+        """Return the host that has the vote of one region of a multi-region cluster. It must run."""
+        voters = self.placement_of(min(self.services), cluster).voters
+        [name] = [node.host for node in voters if node.identifier == cluster["identifier"]]
+        return next(number for number in self.services if self.name(number) == name)
+
+    def raft_voters(self, number: int, cluster: Described) -> set[str]:
+        """Return the names of the voters as a host's member knows them, or none unless it runs and is ready."""
+        try:
+            state = fetch_node_state(self.data(number) / "clusters" / cluster["identifier"] / "data")
+        except ControlError:
+            return set()
+        status = msgspec.json.decode(state)["status"]
+        return {each["name"] for each in status["cluster"]["members"] if each["voter"]} if status["ready"] else set()
+
+    def wait_for_voter(self, cluster: Described, number: int) -> None:
+        """Wait until Raft and the placement agree on three voters, one of them on a host. The cluster must be awake."""
+
+        def is_voter() -> bool:
+            voters = {node.host: node.name for node in self.placement_of(number, cluster).voters}
+            is_recorded = len(voters) == 3 and self.name(number) in voters
+            return is_recorded and self.raft_voters(number, cluster) == set(voters.values())
+
+        until(is_voter)
 
     def drain(self, name: str) -> None:
         boreal("fleet", "drain", name, "--data", self.data(min(self.services)))

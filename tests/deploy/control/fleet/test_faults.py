@@ -169,14 +169,16 @@ def test_a_damaged_steward_is_replaced(tmp_path: Path, pattern: str) -> None:
     with Fleet(tmp_path, EAST, OHIO, WEST, EAST, idle_seconds=0.3, host_lost_seconds=30) as fleet:
         first, second = fleet.pair()
         fleet.run(1, second, "CREATE TABLE t AS SELECT 1")
+        fleet.settle()
         fleet.sleep()
-        [damaged] = fleet.hosts_of(first["identifier"]) - {1, 2}
+        damaged = fleet.voter_of(first)
         fleet.stop(damaged)
         (fleet.data(damaged) / "clusters" / first["identifier"] / pattern).write_bytes(b"damage")
         fleet.start(damaged)
         until(lambda: fleet.run(1, second, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
         fleet.settle()
-        assert fleet.hosts_of(first["identifier"]) == {1, 2, 3 - damaged}
+        assert fleet.voter_of(first) == 3 - damaged
+        assert 1 not in [node.number for node in fleet.placement_of(1, first).nodes]
         assert fleet.run(damaged, first, "TABLE t") == [(1,)]
 
 

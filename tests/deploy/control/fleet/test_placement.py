@@ -42,4 +42,18 @@ def test_plans_under_random_losses(regions: tuple[str, ...]) -> None:
             assert all(node.host.startswith(node.slot.region) for node in nodes)
             placement = step(placement, chance)
         assert plan(placement, Capacity(HOSTS, Counter(), HOSTS.keys(), ())) == placement
-        assert len(placement.nodes) == len({node.host[: 2 if regions[0] else 1] for node in placement.nodes}) == 3
+        places = sorted(node.host[: 2 if regions[0] else 1] for node in placement.nodes)
+        if len(set(regions)) == 1:
+            assert len(places) == len(set(places)) == 3
+        else:  # each region has a standby, in another zone if it has one
+            assert (len(set(places[:2])), places[2:]) == (2, ["oa", "ob", "wa", "wa"])
+
+
+def test_a_lost_host_keeps_no_standby_and_a_witness_gets_none() -> None:
+    placement = Placement("j", (Slot("e", "full", "e"), Slot("o", "full", "o"), Slot("w", "witness", "e")))
+    for host, slot in zip(("ea1", "oa1", "wa1"), placement.slots, strict=True):
+        placement = with_node(placement, host, slot, is_founder=True)
+    for lost, hosts in (((), "ea1 eb1 oa1 ob1 wa1"), (("oa1", "eb1"), "ea1 eb2 ob1 wa1")):
+        for _ in range(10):
+            placement = step(plan(placement, Capacity(HOSTS, Counter(), HOSTS.keys() - lost, lost)), random.Random(1))
+        assert sorted(node.host for node in placement.nodes) == hosts.split()

@@ -52,8 +52,8 @@ def test_a_host_that_cannot_store_a_deny_takes_no_clients(tmp_path: Path) -> Non
         fleet.run(1, cluster, "SELECT")
         earlier = resource.prlimit(fleet.services[1].pid, resource.RLIMIT_FSIZE, (0, resource.RLIM_INFINITY))
         fleet.client(OHIO).put_cluster_policy(identifier=cluster["identifier"], policy=DENY)
-        for number in (0, 1):
-            with pytest.raises(psycopg.OperationalError, match="no host of the cluster"):
+        for number in (0, 1):  # the other region's node has the new policy
+            with pytest.raises(psycopg.OperationalError, match="access denied"):
                 fleet.connect(number, cluster).close()
         assert any("cannot store" in each for each in fleet.status().problems)
         resource.prlimit(fleet.services[1].pid, resource.RLIMIT_FSIZE, earlier)
@@ -90,10 +90,11 @@ def test_a_host_whose_write_of_the_keys_hangs_takes_no_clients(tmp_path: Path) -
             fleet.connect(1, cluster, key=key).close()
 
 
-def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path) -> None:
+@pytest.mark.parametrize("changed", ["a" * 26, "peer"])
+def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path, changed: str) -> None:
     settings, name = ServiceSettings(data_directory=str(tmp_path)), "a" * 26
     settings.fleet_key_file.write_text("00" * 32)
-    cluster = Cluster(identifier=name, account="0" * 12, placement=name)
+    cluster = Cluster(identifier=name, account="0" * 12, placement=name, peers=("peer",))
     member, gateway = Node(1, "host", Slot(EAST, "full", name)), Node(1001, "host", Slot(EAST, "gateway", name))
     store, supervisor = ClusterStore(settings), Mock(demanded=(), remove=AsyncMock())
     links, tasks = Mock(present={}), Tasks()
@@ -102,10 +103,11 @@ def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path) -
     async def run(state: State) -> None:
         state.hosts["host"] = Host(name="host", region=EAST, zone="a", address="127.0.0.1", port=7400)
         state.clusters[name], state.placements[name] = cluster, Placement(name, (member.slot,), (member, gateway))
+        state.clusters["peer"] = replace(cluster, identifier="peer", peers=(name,))
         nodes = LocalNodes(settings, Mock(state=state), links, Mock(spawn=tasks.spawn), store, supervisor, Mock())
         await nodes._apply()
         (store.directory(name) / "policy.json.tmp").mkdir()  # the member's record cannot be written
-        state.clusters[name] = replace(cluster, policy=DENY)
+        state.clusters[changed] = replace(state.clusters[changed], policy=DENY)
         nodes._stale.add(name)
         with pytest.raises(IsADirectoryError):
             await nodes._apply()
