@@ -880,6 +880,16 @@ class Settings:
         self.formats = TextFormats(self)
         self.version += 1
 
+    def save(self) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the values that RESET restores and those that have been set, outside a transaction."""
+        return self._base, self._values
+
+    def restore(self, base: dict[str, str], values: dict[str, str]) -> None:
+        """Replace all values of a new session by those from `save`."""
+        self._base, self._values = base, values
+        self.formats = TextFormats(self)
+        self.version += 1
+
     def set_read_only_value(self, name: str, value: str) -> None:
         """Set a read-only parameter and report the change. Rollback does not undo it."""
         lowered = name.lower()

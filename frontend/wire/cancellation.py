@@ -5,7 +5,7 @@ which may reach a different node if the nodes share an address. The process id t
 
     bits 30…20  node      bits 19…0  connection number on that node, reused only after it is free
 
-A node that receives another node's key forwards it to the other nodes. The secret is 32 random bits and is compared in
+A node that does not know a key forwards it to the other nodes. The secret is 32 random bits and is compared in
 constant time. A wrong secret is ignored without a response, as the protocol specifies.
 """
 
@@ -44,6 +44,7 @@ class CancelRegistry:
         self.node = node
         self.forward = forward
         self._entries: dict[int, tuple[int, Cancellable]] = {}
+        self._earlier_keys: dict[int, bytes] = {}  # by the present process id
         self._last = 0
 
     def allocate(self) -> tuple[int, int]:
@@ -59,25 +60,40 @@ class CancelRegistry:
         """Route cancel requests with this process id and secret to `target`."""
         self._entries[process_id] = (secret, target)
 
+    def add_earlier_key(self, process_id: int, key: tuple[int, int]) -> None:
+        """Let a session that has come from another node be canceled with the key that its client has."""
+        self._earlier_keys[process_id] = _KEY.pack(*key)
+
+    def start_at_random(self) -> None:
+        """Make it unlikely that new sessions get the process ids which clients of the previous process still know."""
+        self._last = secrets.randbelow(NUMBER_MASK)
+
     def release(self, process_id: int) -> None:
         """Remove the key of a closed connection."""
         self._entries.pop(process_id, None)
+        self._earlier_keys.pop(process_id, None)
 
     def cancel(self, process_id: int, secret: int) -> bool:
         """Handle a CancelRequest and return whether it matched a session or was forwarded.
 
         The result is for metrics and must never be revealed to the client.
         """
-        if process_id >> NODE_SHIFT != self.node and self.forward is not None:
-            self.forward(_KEY.pack(process_id, secret))
+        if self._cancel_here(process_id, secret):
             return True
-        return self._cancel_here(process_id, secret)
+        if self.forward is None or process_id in self._entries:
+            return False
+        self.forward(_KEY.pack(process_id, secret))
+        return True
 
     def forwarded(self, key: bytes) -> bool:
         """Handle a cancel key forwarded by another node, and return whether it matched a session."""
         return self._cancel_here(*_KEY.unpack(key))
 
     def _cancel_here(self, process_id: int, secret: int) -> bool:
+        key = _KEY.pack(process_id, secret)
+        for present, earlier in self._earlier_keys.items():
+            if hmac.compare_digest(earlier, key):
+                process_id, secret = present, self._entries[present][0]
         entry = self._entries.get(process_id)
         if entry is None or not hmac.compare_digest(entry[0].to_bytes(4), secret.to_bytes(4)):
             return False

@@ -52,7 +52,8 @@ WRITE_PAUSED: Final = 2
 CLOSED: Final = 4
 YIELDED: Final = 8
 AWAITING_BARRIER: Final = 64  # the current message needs a snapshot and is waiting for the read barrier
-STOPS: Final = SUSPENDED | WRITE_PAUSED | CLOSED | YIELDED | AWAITING_BARRIER
+LEAVING: Final = 128  # the `leave` function of `drain` is about to be called
+STOPS: Final = LEAVING | SUSPENDED | WRITE_PAUSED | CLOSED | YIELDED | AWAITING_BARRIER
 # These two do not stop dispatching, but make every message finish through _complete_if_done:
 DRAINING: Final = 16
 REPORTING: Final = 32  # the session has messages to send before the next ReadyForQuery
@@ -116,7 +117,7 @@ class PostgresConnection(asyncio.Protocol):
 
     __slots__ = (
         "_barrier_batch", "_barrier_error", "_blocked", "_buffer", "_buffered", "_channel", "_chunks", "_command",
-        "_disconnects", "_dispatching", "_ended", "_granted", "_incomplete", "_limits", "_lost", "_mode",
+        "_disconnects", "_dispatching", "_ended", "_granted", "_incomplete", "_leave", "_limits", "_lost", "_mode",
         "_needed", "_output", "_output_bytes", "_paused_bytes", "_position", "_reading_paused", "_reads", "_recoder",
         "_registry", "_rewrite", "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches",
         "fresh_until", "loop", "session", "startup", "write_paused",
@@ -147,6 +148,7 @@ class PostgresConnection(asyncio.Protocol):
         self._limits = limits
         self._channel = channel
         self._lost = lost
+        self._leave: Callable[[PostgresConnection], None] | None = None
         self._write_batcher = write_batcher
         self._incomplete = incomplete
         self._reads: StrongReads = LocalReads()
@@ -294,7 +296,7 @@ class PostgresConnection(asyncio.Protocol):
         """Switch to the client encoding `encoding`."""
         self.flush()  # queued output must use the previous encoding
         recoder = self._recoder = recoder_for(encoding)
-        channel = self._channel.inner if isinstance(self._channel, TranslatedChannel) else self._channel
+        channel = self.channel
         self._channel = channel if recoder is None else TranslatedChannel(recoder, channel)
         self._choose_usual_mode()
 
@@ -362,11 +364,53 @@ class PostgresConnection(asyncio.Protocol):
             self._complete_if_done()
             self._yield_to_others()  # The caller may be another session's statement, on whose stack nothing may run.
 
-    def drain(self) -> None:
-        """Close the connection as soon as no transaction is open, or immediately if it is idle."""
+    @property
+    def channel(self) -> Channel | None:
+        """Return the filter that the connection was created with."""
+        return self._channel.inner if isinstance(self._channel, TranslatedChannel) else self._channel
+
+    @property
+    def cancel_key(self) -> tuple[int, int]:
+        """Return the process ID and the secret."""
+        return self.startup.process_id, self._secret
+
+    def drain(self, leave: Callable[[PostgresConnection], None] | None = None) -> None:
+        """Close the connection as soon as no transaction is open, or immediately if it is idle.
+
+        Args:
+            leave: Is called at that point instead. The connection continues unless that terminates or detaches it.
+        """
         self._blocked |= DRAINING
+        self._leave = leave
         if self.idle and not self.write_paused and self.session is not None and self.session.transaction_status == "I":
+            self._drained()
+
+    def detach(self) -> bytes | None:
+        """End the session, but leave the transport open for a new protocol. Return the unprocessed input.
+
+        Return None and change nothing if the client has left or is not reading. Only `leave` may call this.
+        """
+        self.flush()
+        if self.write_paused or self._ended or self._transport.is_closing():
+            return None
+        self._join()
+        unread = self._buffer[self._position :] if self._buffered else b""
+        self._transport.resume_reading()
+        self.connection_lost(None)
+        return unread
+
+    def _drained(self) -> None:
+        if self._leave is None:
             self.terminate(messages.admin_shutdown())
+        elif self._command != EXTENDED:
+            self._blocked |= LEAVING
+            self.loop.call_soon(self._call_leave, self._leave)  # deferred: a session method may be on the stack
+
+    def _call_leave(self, leave: Callable[[PostgresConnection], None]) -> None:
+        self._blocked &= ~(DRAINING | LEAVING)
+        if not self._blocked & CLOSED:
+            leave(self)
+            self._continue()
 
     # --- the transport's callbacks --------------------------------------------------------------------------------
 
@@ -812,7 +856,7 @@ class PostgresConnection(asyncio.Protocol):
                 session.report()
             self._output.append(_READY[status])
             if self._blocked & DRAINING and status == "I":
-                self.terminate(messages.admin_shutdown())
+                self._drained()
 
     def _fail(self, error: Exception | Interrupted) -> None:
         """Report an error to the client. No other method does this, or starts skipping to the next Sync."""

@@ -21,6 +21,18 @@ class PeerEndpoint(msgspec.Struct, frozen=True):
     policy_name: str
 
 
+class Move(msgspec.Struct, frozen=True):
+    """Asks for the socket of a node that will continue a session (`deploy.control.service.moved_sessions`).
+
+    Attributes:
+        cancel_key: The process ID and the secret that the client has.
+        target: The number of the node to try first, or 0.
+    """
+
+    cancel_key: tuple[int, int]
+    target: int = 0
+
+
 class Client(msgspec.Struct, frozen=True):
     """What accompanies a client's socket, which may be the end of a relay and so says nothing about the client.
 
@@ -33,6 +45,7 @@ class Client(msgspec.Struct, frozen=True):
             `https`: HTTP in TLS.
         received: The start of that input, which has already been read.
         endpoint: The endpoint that the client has connected to and must log in at, or None for the node's own.
+        move: Set if the socket comes from a node of the same cluster, with a session that has already logged in.
     """
 
     address: str
@@ -40,3 +53,4 @@ class Client(msgspec.Struct, frozen=True):
     protocol: Literal["tls", "direct_tls", "plain", "https"]
     received: bytes = b""
     endpoint: PeerEndpoint | None = None
+    move: Move | None = None

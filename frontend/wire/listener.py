@@ -13,6 +13,7 @@ from typing import cast
 from frontend.errors import SqlError
 from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.client_encoding import Channel
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import admin_shutdown
@@ -54,6 +55,7 @@ class Listener:
     Attributes:
         admitted_count: The number of clients that have authenticated so far.
         hand_over: Passes a copy of an accepted socket to another process of the node, or returns False.
+        leave: The argument of `PostgresConnection.drain` at shutdown.
         share_count: Takes the number of this listener's sessions at each change, and returns that of the whole node.
     """
 
@@ -72,6 +74,7 @@ class Listener:
         self.cluster_id = cluster_id
         self.admitted_count = 0
         self.hand_over: Callable[[socket.socket], bool] | None = None
+        self.leave: Callable[[PostgresConnection], None] | None = None
         self.share_count: Callable[[int], int] = lambda count: count
         self.factory = factory
         self.admission = admission or Authenticator()
@@ -132,7 +135,7 @@ class Listener:
         if self._shares_port:
             self._stop_listening()
         for connection in list(self.connections):
-            connection.drain()
+            connection.drain(self.leave)
         interrupted = 0
         if self.connections:
             self._all_left.clear()
@@ -160,6 +163,17 @@ class Listener:
         self, transport: asyncio.Transport, channel: TlsChannel | None, startup: Startup, already_received: bytes
     ) -> None:
         """Create the connection and session of an authenticated client, or reject it with 53300 if full."""
+        self.open(transport, channel, startup, self.factory, already_received)
+
+    def open(
+        self,
+        transport: asyncio.Transport,
+        channel: Channel | None,
+        startup: Startup,
+        factory: SessionFactory,
+        already_received: bytes = b"",
+    ) -> PostgresConnection:
+        """Do the work of `admit` with any factory. Return the connection, which is closed if it was rejected."""
         self.admitted_count += 1
         process_id, secret = self.registry.allocate()
         if self._write_batcher is None:
@@ -181,9 +195,10 @@ class Listener:
         if refusal:
             transport.set_protocol(connection)
             connection.terminate(SqlError("53300", refusal, severity="FATAL"))
-            return
+            return connection
         connection.send(messages.AUTHENTICATION_OK)
-        connection.start(self.factory, already_received)
+        connection.start(factory, already_received)
+        return connection
 
     def _connection_limit_error(self, user: str) -> str:
         """Return PostgreSQL's error message if the newly added connection exceeds a limit, otherwise ""."""

@@ -17,7 +17,7 @@ from deploy.control.fleet.links import Links
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.placement import Capacity
 from deploy.control.fleet.repair import Repair
-from deploy.control.fleet.scaling import SIZE_MARGIN, Conditions, Scaler, storage_count
+from deploy.control.fleet.scaling import SIZE_MARGIN, Conditions, Scaler, sessions_to_shed, storage_count
 from deploy.control.fleet.state import Node, Placement, Row
 from deploy.control.fleet.tasks import Tasks, log_failure
 from deploy.control.service.channel import NodeLoad
@@ -29,6 +29,8 @@ from deploy.server.admin.api import DrainOrder, send_admin_request
 logger = logging.getLogger(__name__)
 
 CHECK_SECONDS = 1.0
+SHED_SECONDS = 6.0
+"""The interval at which sessions are moved. The reported loads must reflect the previous moves by then."""
 
 
 class Growth:
@@ -60,6 +62,13 @@ class Growth:
         self._find_grown(())
         control.on_rows.append(self._find_grown)
         tasks.repeat("scale the fleet's clusters", self._check, CHECK_SECONDS)
+        tasks.repeat("move sessions between nodes", self._shed, SHED_SECONDS)
+
+    async def _shed(self) -> None:
+        for placement in self._grown:
+            for node in placement.all_nodes:
+                if node.host == self._links.name and (order := sessions_to_shed(node, placement, self._loads.of)):
+                    self._supervisor.send(node.identifier, order)
 
     def _find_grown(self, _: Sequence[Row]) -> None:
         self._grown = [each for each in self._state.placements.values() if each.extras]

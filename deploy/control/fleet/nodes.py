@@ -160,7 +160,7 @@ class LocalNodes:
     async def _retire(self, request: tuple[str, int]) -> bool:
         record = self._store.get(request[0])
         if record is not None and record.membership is not None and record.membership.number == request[1]:
-            await self._supervisor.remove(record.identifier)
+            await self._supervisor.remove(record.identifier, moves_sessions=True)
             self._tasks.spawn(self._revive(record))
         return True
 
@@ -245,6 +245,8 @@ class LocalNodes:
         if (placement := state.placements.get(key)) is None and key not in state.deleted:
             logger.error("the fleet does not know cluster %s, whose files are kept in %s", key, store.directory(key))
             return
+        if placement is None:
+            self._supervisor.end_forwarders(key)
         nodes = [node for node in placement.all_nodes if node.host == self._links.name] if placement else []
         wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
         present = self._identifiers.setdefault(key, set())
@@ -285,7 +287,7 @@ class LocalNodes:
 
         async def drain() -> None:
             try:
-                await self._supervisor.remove(identifier)
+                await self._supervisor.remove(identifier, moves_sessions=key in self._state.placements)
             finally:
                 self._draining.remove(identifier)
                 self._stale.add(key)

@@ -103,7 +103,11 @@ class Relay:
             f"unable to accept connection, no host of the cluster in {cluster.region} is available",
             hint="Use the endpoint of another region." if cluster.peers else "Try again later.",
         )
-        for node in self._nodes(identifier):
+        nodes = self._nodes(identifier)
+        if (move := message.move) is not None:  # it waits for its own region, because it would not return from another
+            nodes = [node for node in nodes if node.slot.cluster == identifier]
+            nodes.sort(key=lambda node: node.number != move.target)
+        for node in nodes:
             sent = message if node.slot.cluster == identifier else self._from_peer(cluster, message)
             try:
                 if node.host == self._links.name:

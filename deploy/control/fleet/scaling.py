@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.placement import Capacity
 from deploy.control.fleet.state import Node, Placement, Slot
-from deploy.control.service.channel import BUSY_SHARES, NodeLoad, StorageState
+from deploy.control.service.channel import BUSY_SHARES, NodeLoad, Shed, StorageState
 from deploy.control.service.clusters import Role
 from deploy.control.service.settings import ServiceSettings
 
@@ -49,6 +49,21 @@ def storage_count(settings: ServiceSettings, size_bytes: float) -> int:
     """Return how many storage nodes a region needs for a cluster's size alone."""
     count = int(REPLICAS * size_bytes / settings.storage_node_bytes)
     return min(count, settings.storage_nodes_max) if count >= REPLICAS else 0
+
+
+def sessions_to_shed(node: Node, placement: Placement, load_of: Callable[[Node], NodeLoad]) -> Shed | None:
+    """Return which sessions a node should give up: all if it is a leaving gateway, and its surplus if it is busy."""
+    own = load_of(node)
+    if (node.slot.role, node.state) == ("gateway", "leaving"):
+        return Shed(own.client_count) if own.client_count else None
+    near = [each for each in placement.all_nodes if each.slot.cluster == node.slot.cluster and each.state == "member"]
+    counts = {each: load_of(each).active_count for each in near if load_of(each).is_ready and not each.is_standby}
+    calm = [each for each in counts if each.slot.role == "gateway" and load_of(each).busy < BUSY_SHARES[1]]
+    if not calm or own.busy <= BUSY_SHARES[1] or own.uses_columns:
+        return None
+    target, mean = min(calm, key=counts.__getitem__), fmean(counts.values())
+    count = int(min(own.active_count - mean, mean - counts[target]))
+    return Shed(count, target.number) if count > 0 else None
 
 
 class Scaler:

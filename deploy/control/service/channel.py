@@ -19,11 +19,14 @@ from deploy.server.config import Config
 from deploy.server.confinement import Confinement
 from frontend.offload.channel import PICKLE, Codec
 from frontend.wire.handover import Client as Client
+from frontend.wire.handover import Move as Move
 from journal.configuration import MEMBERS_MAX
 from journal.settings import AppliedBy
 
 BUSY_SHARES = (0.3, 0.7)
 """A gateway retires if the serving ones are less busy than the first on average, and one is added above the second."""
+MOVES_MAX = 16
+"""How many sessions of one process may be looking for a node at a time."""
 Demand = Literal["starting", "active", "ending", "none"]
 Time = Annotated[float, msgspec.Meta(ge=0)]  # which excludes NaN
 Label = Annotated[str, msgspec.Meta(max_length=200)]
@@ -79,6 +82,17 @@ class Sleep(msgspec.Struct, frozen=True):
     """
 
     sleep_at: float
+
+
+class Leave(msgspec.Struct, frozen=True):
+    """Stop as at the end of file, but move the sessions to the node's successor or to other nodes."""
+
+
+class Shed(msgspec.Struct, frozen=True):
+    """Move up to `count` sessions, active ones first. `target` is that of `Move`."""
+
+    count: int
+    target: int = 0
 
 
 class Forked(msgspec.Struct, frozen=True):
@@ -186,13 +200,17 @@ class Locked(msgspec.Struct, frozen=True):
 
 
 class Stopped(msgspec.Struct, frozen=True):
-    """The cluster has stopped cleanly. It must be woken at the Unix time `wake_at`, unless that is None."""
+    """The cluster has stopped cleanly. It must be woken at the Unix time `wake_at`, unless that is None.
+
+    If it `is_forwarding`, its process stays for the clients of moved sessions, but no longer uses the node's files.
+    """
 
     wake_at: Time | None
+    is_forwarding: bool = False
 
 
 Message = (
-    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep
+    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Leave | Shed | Move
     | Forked | Status | Activity | Stopping | Locked | Stopped
     | StreamOrders | Grant | StreamReport | GrantWanted
 )  # fmt: skip

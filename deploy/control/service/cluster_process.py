@@ -35,9 +35,12 @@ from deploy.control.service.channel import (
     Cancel,
     Client,
     Demand,
+    Leave,
     Locked,
+    Move,
     PeerSocket,
     Reload,
+    Shed,
     Sleep,
     Start,
     Status,
@@ -46,6 +49,7 @@ from deploy.control.service.channel import (
     Wake,
 )
 from deploy.control.service.idle_sessions import IdleSessions
+from deploy.control.service.moved_sessions import MovedSessions
 from deploy.control.service.node_load import LoadMeter
 from deploy.control.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
 from deploy.control.service.stream_agent import StreamAgent
@@ -65,6 +69,7 @@ from deploy.control.service.wake_file import (
 from deploy.server.data_directory import lock, wait_until_free
 from deploy.server.keys.fscrypt import remove_key
 from deploy.server.keys.kms import KeyInaccessible
+from deploy.server.keys.watch import stop_watching
 from deploy.server.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
@@ -104,6 +109,7 @@ def run_cluster(start: Start, channel: Channel) -> NoReturn:
 
 async def _run(start: Start, channel: Channel) -> NoReturn:
     data = Path(start.config.node.data_directory)
+    is_forwarding = False
     try:
         write_wake_time(data.parent, 0.0)
         data.mkdir(exist_ok=True)
@@ -133,10 +139,14 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         # Nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user.
         if config.encryption.kms_key:
             os.chdir("/")
+            stop_watching()
             remove_key(data)
         _note_history(node)
         write_position(data.parent, node.journal.position)
         write_wake_time(data.parent, wake_at)
+        if not process.moved.may_forward:
+            await process.moved.finish()
+        is_forwarding = bool(process.moved)
     except BaseReceived:  # the next process installs the tables that another member has sent
         wake_at = time.time()
     except Exception as error:
@@ -144,7 +154,10 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         if isinstance(error, KeyInaccessible):
             channel.offer(Locked())
         os._exit(1)
-    channel.offer(Stopped(wake_at))
+    channel.send(Stopped(wake_at, is_forwarding))
+    if is_forwarding:
+        os.chdir("/")
+        await process.moved.finish()
     os._exit(0)
 
 
@@ -184,7 +197,8 @@ class _ClusterProcess:
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
         self._idle_until = self._active_at = self._takeover_began = 0.0
-        self._sessions = IdleSessions(node, self._take_demand)
+        self.moved = MovedSessions(node, channel)
+        self._sessions = IdleSessions(node, self.moved, self._take_demand)
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
@@ -215,6 +229,7 @@ class _ClusterProcess:
         loop.add_signal_handler(signal.SIGTERM, self._stop)
         loop.add_signal_handler(signal.SIGHUP, node.reload)
         self._streams.start(node.sql)
+        self.moved.start()
         sent: Status | None = None
         private_bytes, heartbeat_at = 0, 0.0
         meter, load = LoadMeter(node), None
@@ -249,6 +264,7 @@ class _ClusterProcess:
                     await self._changed.wait()
             self._changed.clear()
         self._channel.offer(Stopping())
+        self._sessions.resume_reading()
         if node.fatal is not None:
             raise node.fatal
         if self._receiving.done():
@@ -336,7 +352,7 @@ class _ClusterProcess:
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:
-        self.must_stop = True
+        self.must_stop, self.moved.may_forward = True, not self._receiving.done()
         self._changed.set()
 
     def _memory_bytes(self) -> int:
@@ -387,11 +403,19 @@ class _ClusterProcess:
                     return
                 case PeerSocket() if client is not None:
                     self._network.adopt(client)
+                case Leave():
+                    self._stop()
+                case Move() if client is not None:
+                    self.moved.take_socket(message, client)
+                case Shed() if self._demand == "active":
+                    self.moved.shed(message)
                 case Wake(has_demand=True):
                     self._take_demand()
                 case _ if client is not None and self._node.listener is None:
                     logger.error("a client was passed to a node that runs no SQL")
                     client.close()
+                case Client(move=Move()) if client is not None:
+                    self.moved.adopt(client)
                 case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
                     await self._wait_for_login_slot()
                     try:

@@ -64,6 +64,7 @@ class Child:
         phase: It gets clients only while it is serving. Its owner decides when it retires, and when it serves again.
         pid: 0 until it has been forked.
         due_at: Once it has stopped cleanly, when a successor must run. Otherwise None.
+        is_forwarding: See `Stopped`.
     """
 
     channel: Channel
@@ -75,6 +76,7 @@ class Child:
     kill_at: float = math.inf
     due_at: float | None = None
     confinement: Confinement | None = None
+    is_forwarding: bool = False
 
     @property
     def is_healthy(self) -> bool:
@@ -95,7 +97,8 @@ class Child:
         if self.confinement is not None:
             self.phase = "stopping"
             await release(self.confinement)
-            await asyncio.to_thread(_lock, Path(self.confinement.directory, DATA_NAME))
+            if not self.is_forwarding:  # a successor may be using the directory
+                await asyncio.to_thread(_lock, Path(self.confinement.directory, DATA_NAME))
         self.channel.close()
 
     async def _receive(self) -> Message | None:

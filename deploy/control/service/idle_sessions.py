@@ -8,6 +8,7 @@ import select
 import selectors
 from collections.abc import Callable
 
+from deploy.control.service.moved_sessions import MovedSessions
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from frontend.session.state.client import Client, clients_of
@@ -17,15 +18,16 @@ from frontend.wire.connection import PostgresConnection
 class IdleSessions:
     """The sessions of a hosted node, which has none if it runs no SQL. `on_input` is called after `stop_reading`."""
 
-    def __init__(self, node: Node, on_input: Callable[[], None]) -> None:
+    def __init__(self, node: Node, moved: MovedSessions, on_input: Callable[[], None]) -> None:
         self._node = node
+        self._moved = moved
         self._on_input = on_input
         self._seen = (0, 0)
         self._unread: list[asyncio.Transport] = []
         self._selector: selectors.DefaultSelector | None = None
 
     def __len__(self) -> int:
-        return len(self._connections)
+        return len(self._connections) + len(self._moved)
 
     @property
     def _connections(self) -> set[PostgresConnection]:
@@ -39,6 +41,8 @@ class IdleSessions:
         """Check whether a session needs the node now, or has sent something or ended since the last call."""
         node, connections = self._node, self._connections
         before, self._seen = self._seen, (len(connections), sum(each.batches for each in connections))
+        if self._moved.is_moving or (self._moved and not node.config.node.is_member):
+            return True
         if before != self._seen or not connections:
             return before != self._seen
         return (
@@ -75,7 +79,7 @@ class IdleSessions:
         deadline = min((each.limits.idle_deadline for each in self._clients), default=math.inf)
         seconds = min(seconds_max, deadline - asyncio.get_running_loop().time())
         poll = select.poll()
-        for each in (self._selector, channel.socket):
+        for each in (self._selector, channel.socket, *self._moved.descriptors()):
             poll.register(each, select.POLLIN)
         poll.poll(max(seconds, 0.0) * 1000)
 

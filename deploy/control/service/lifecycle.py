@@ -89,6 +89,7 @@ class Lifecycle:
 
     async def _delete(self, identifier: str) -> None:
         await self._supervisor.remove(identifier)
+        self._supervisor.end_forwarders(identifier)
         await self._store.erase(identifier)
 
     async def _set_retention(self, identifier: str) -> None:

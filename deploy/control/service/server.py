@@ -155,7 +155,7 @@ async def _serve(
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
         calls = fleet.calls if fleet is not None else Operations(settings, store, lifecycle)
-        destinations = fleet.destinations if fleet is not None else supervisor
+        destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
         router = Router(settings, destinations, load_server_tls(files.certificate_file, files.key_file))
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
         joined = spawn(fleet.join() if fleet is not None else asyncio.sleep(0))

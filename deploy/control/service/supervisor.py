@@ -10,6 +10,7 @@ sets one timer. With all clusters asleep and no work due, nothing runs.
 A node of a replicated cluster has *demand* while it has a caller, a session, idle time or due work. The fleet then
 *holds* the cluster's nodes on all hosts. A hold keeps a node running but gives it no demand, so holds form no cycle.
 A node with idle sessions pauses instead of exiting (`cluster_process`), and then counts only against the memory limit.
+So does a *forwarder*: the process of a stopped node that still has the clients of `moved_sessions`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import math
 import os
 import socket
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -29,20 +31,26 @@ from msgspec.structs import replace
 
 from deploy.control.service.activity import ClusterActivity
 from deploy.control.service.channel import (
+    MOVES_MAX,
     Activity,
     Cancel,
     Client,
     Demand,
+    Leave,
     Locked,
+    Message,
+    Move,
     NodeLoad,
     PeerSocket,
     Reload,
+    Shed,
     Sleep,
     Start,
     Status,
+    Stopped,
     Wake,
 )
-from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore
+from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of
 from deploy.control.service.fork_server import Child, ForkServer
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
@@ -68,6 +76,9 @@ PEER_SECONDS_MAX = 1.0
 """How long a peer's connection waits for a process. It may arrive before the hold that starts one."""
 LATE_SECONDS = 5.0
 """A process that has sent no heartbeat for this long is reported as not ready."""
+FORWARDERS_MAX = 8
+"""Limit on the forwarders of one cluster. Each further one ends the sessions of the oldest."""
+MOVED_KEYS_MAX = 10_000
 _FULL_RETRY_SECONDS = 0.02
 
 
@@ -80,6 +91,8 @@ class _Process(Child):
     is_paused: bool = False
     load: NodeLoad | None = None
     key_numbers: Container[int] = ()  # the node numbers that its cancel keys may have
+    moved_keys: deque[tuple[int, int]] = field(default_factory=lambda: deque(maxlen=MOVED_KEYS_MAX))
+    moves: set[asyncio.Task[None]] = field(default_factory=set)
 
     @property
     def takes_clients(self) -> bool:
@@ -151,6 +164,7 @@ class Supervisor:
         applied_by: Returns `ReplicaSettings.applied_by` for a node that starts.
         locked: The identifiers of the nodes that have not started since their KMS key was inaccessible.
         demanded: The identifiers of the local nodes that have demand.
+        destinations: Where the sessions go that leave a node.
         on_demand: Called after `demanded` has changed.
         on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
     """
@@ -163,6 +177,8 @@ class Supervisor:
         self._loop = asyncio.get_running_loop()
         self._clusters: dict[str, _Cluster] = {}
         self._processes: dict[int, _Process] = {}  # by number
+        self._forwarders: dict[_Process, str] = {}  # with the `name` for `end_forwarders`
+        self.destinations: Destinations = self
         self.demanded: frozenset[str] = frozenset()
         self.on_demand: Callable[[], None] = lambda: None
         self.on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
@@ -261,21 +277,24 @@ class Supervisor:
         async with self.awake(identifier):
             cluster = self._clusters[identifier]
             async with cluster.handing_over:
-                while not (await self._wait_until_ready(cluster, deadline)).channel.offer(message, client):
+                while not (process := await self._wait_until_ready(cluster, deadline)).channel.offer(message, client):
                     if time.monotonic() > deadline:
                         raise _cannot_connect("the cluster does not respond", "Try again later.")
                     await asyncio.sleep(_FULL_RETRY_SECONDS)
+                if message.move is not None:
+                    process.moved_keys.append(message.move.cancel_key)
 
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass a CancelRequest to the nodes that may have issued its key. Members of different clusters share IDs."""
         for process in self._processes.values():
-            if process_id >> NODE_SHIFT in process.key_numbers and process.demand != "none":
+            may_know = process_id >> NODE_SHIFT in process.key_numbers or (process_id, secret) in process.moved_keys
+            if may_know and process.demand != "none":
                 process.channel.offer(Cancel(process_id, secret))
 
-    def send(self, identifier: str, message: StreamOrders | Grant) -> None:
-        """Send a message to a node's process, if it has one. A full channel drops a grant, which is requested again."""
+    def send(self, identifier: str, message: StreamOrders | Grant | Shed) -> None:
+        """Send a message to a node's process, if it has one. A full channel drops those that are repeated anyway."""
         if identifier in self._clusters and (process := self._clusters[identifier].process) is not None:
-            (process.channel.offer if isinstance(message, Grant) else process.channel.send)(message)
+            (process.channel.offer if isinstance(message, Grant | Shed) else process.channel.send)(message)
 
     def reload(self) -> None:
         """Make the running clusters load the server certificate again."""
@@ -292,13 +311,13 @@ class Supervisor:
                     logger.error("cluster %s: could not renew its certificate: %s", identifier, error)
                 cluster.process.channel.offer(Reload())
 
-    async def remove(self, identifier: str) -> None:
+    async def remove(self, identifier: str, *, moves_sessions: bool = False) -> None:
         """Stop the node until another record of it is saved. Return when its files are no longer in use."""
         if (record := self._store.get(identifier)) is not None:
             self._removed[identifier] = record
         self._held -= {identifier}
         if identifier in self._clusters:
-            await self._stop(self._clusters[identifier])
+            await self._stop(self._clusters[identifier], moves_sessions=moves_sessions)
         self.activity.forget(identifier)
         self.failing.discard(identifier)
         self.unfit.discard(identifier)
@@ -309,12 +328,21 @@ class Supervisor:
     async def restart(self, identifier: str) -> None:
         """Drain and stop the node's process, if it has one, so that the next has the settings of its current record."""
         if identifier in self._clusters:
-            await self._stop(self._clusters[identifier])
+            await self._stop(self._clusters[identifier], moves_sessions=True)
 
     async def close(self) -> None:
         """Refuse the clients that are waiting, and drain and stop all clusters."""
         self._is_closed = True
         await asyncio.gather(*map(self._stop, self._clusters.values()))
+        self.end_forwarders(*self._forwarders.values())
+        await asyncio.gather(*[each.following for each in self._forwarders])
+
+    def end_forwarders(self, *names: str) -> None:
+        """Stop the forwarders of these placements, or of these clusters if they are not replicated."""
+        for process, name in self._forwarders.items():
+            if name in names and process.kill_at == math.inf:
+                process.stop(SILENT_SECONDS_MAX)
+                self._changed()
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -391,6 +419,7 @@ class Supervisor:
             times.append(self._next_start_at)
         times.append(self._evict_paused(now) if wanted else math.inf)
         times.append(self._retire(sum(each.identifier not in self._held for each in wanted), now))
+        times += [each.kill_at for each in self._forwarders if not each.kill_if_hung(now)]
         if self._timer is None and min(times) < math.inf:
             self._timer = self._loop.call_later(min(times) - now, self._schedule)
         self._scheduled.set()
@@ -495,12 +524,17 @@ class Supervisor:
             cluster.process = self._processes[number] = process
             process.confinement = start.confinement
             cluster.due_at = math.inf  # the process keeps track of it
-            process.following = self._loop.create_task(self._follow(cluster, process))
+            process.following = self._loop.create_task(self._follow(cluster, process, record))
         self._changed()
 
-    async def _follow(self, cluster: _Cluster, process: _Process) -> None:
-        """Apply the messages of a process until it exits."""
-        async for message in process.messages():
+    async def _follow(self, cluster: _Cluster, process: _Process, record: Cluster) -> None:
+        """Apply the messages of a process until it exits or becomes a forwarder."""
+        async for message in (messages := process.messages()):
+            if isinstance(message, Move):
+                self._start_move(record, process, message)
+            if isinstance(message, Stopped) and message.is_forwarding:
+                self._keep_forwarder(self._store.get(record.identifier) or record, process, messages)
+                break
             if isinstance(message, StreamReport | GrantWanted):
                 self.on_stream_message(cluster.identifier, message)
             if isinstance(message, Activity):
@@ -524,7 +558,8 @@ class Supervisor:
             if process.is_healthy:
                 self.failing.discard(cluster.identifier)
             self._changed()
-        del self._processes[process.number]
+        else:
+            del self._processes[process.number]
         cluster.process = None
         if process.ready_at < math.inf or self._stopped_at.get(cluster.identifier) != math.inf:  # it has had the lock
             self._stopped_at[cluster.identifier] = time.monotonic()
@@ -544,6 +579,39 @@ class Supervisor:
         self._clusters[cluster.identifier] = self._clusters.pop(cluster.identifier)
         self._changed()
 
+    def _keep_forwarder(self, record: Cluster, process: _Process, messages: AsyncIterator[Message]) -> None:
+        async def follow() -> None:
+            async for message in messages:
+                if isinstance(message, Move):
+                    self._start_move(record, process, message)
+            del self._processes[process.number], self._forwarders[process]
+            self._changed()
+
+        process.is_forwarding = process.is_paused = True
+        process.phase, process.demand, process.sleep_at, process.kill_at = "serving", "none", None, math.inf
+        process.following = self._loop.create_task(follow())
+        name = self._forwarders[process] = record.placement or record.identifier
+        staying = [each for each, other in self._forwarders.items() if other == name and each.kill_at == math.inf]
+        if len(staying) > FORWARDERS_MAX:
+            staying[0].stop(SILENT_SECONDS_MAX)
+
+    def _start_move(self, record: Cluster, process: _Process, move: Move) -> None:
+        """Connect a process with a node of its own cluster. It asks again if it gets no socket, or that is closed."""
+
+        async def connect() -> None:
+            try:
+                here, there = socket.socketpair()
+                with here, there:
+                    if process.channel.offer(move, here):
+                        client = Client(record.identifier, 0, "plain", move=move)
+                        await self.destinations.hand_over(cluster_of(record.identifier), there, client)
+            except (SqlError, OSError) as error:
+                logger.debug("cluster %s: could not move a session: %s", record.identifier, error)
+
+        if len(process.moves) < 2 * MOVES_MAX:  # a task may outlast its move
+            process.moves.add(task := self._loop.create_task(connect()))
+            task.add_done_callback(process.moves.discard)
+
     def _failed(self, cluster: _Cluster, reason: str) -> None:
         pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
         cluster.failures += 1
@@ -553,11 +621,15 @@ class Supervisor:
         facts = {"cluster": cluster.identifier}
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
 
-    async def _stop(self, cluster: _Cluster) -> None:
+    async def _stop(self, cluster: _Cluster, *, moves_sessions: bool = False) -> None:
         cluster.answer(self._refusal(cluster.identifier))
         self._changed()
         if (process := cluster.process) is not None:
-            process.stop(SILENT_SECONDS_MAX)
+            if not moves_sessions or process.ready_at == math.inf:
+                process.stop(SILENT_SECONDS_MAX)
+            elif process.phase != "stopping":
+                process.phase, process.kill_at = "stopping", time.monotonic() + SILENT_SECONDS_MAX
+                process.channel.send(Leave())
             await asyncio.shield(process.following)
 
 

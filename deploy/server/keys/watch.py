@@ -34,6 +34,7 @@ class KeyWatch:
         self._grace_seconds = grace_seconds
         self._allowed_at = now
         self.warning = ""
+        self.is_needed = True
 
     def check(self, now: float) -> str:
         """Ask the KMS. Return the reason why the node must stop, or ""."""
@@ -55,8 +56,10 @@ class KeyWatch:
     def run(self, check_seconds: float) -> None:
         """Check regularly, and end the process when it must stop."""
         time.sleep(check_seconds)
-        while not (reason := self.check(time.monotonic())):
+        while self.is_needed and not (reason := self.check(time.monotonic())):
             time.sleep(check_seconds)
+        if not self.is_needed:
+            return
         try:
             logger.critical("the node is stopping: %s", reason)
             os.chdir("/")
@@ -82,6 +85,12 @@ def unlock_and_watch(directory: Path, uri: str, check_seconds: float, grace_seco
         raise
     _watches.append(watch := KeyWatch(directory.resolve(), grace_seconds, time.monotonic()))
     threading.Thread(target=watch.run, args=(check_seconds,), name="key-watch", daemon=True).start()
+
+
+def stop_watching() -> None:
+    """End the checks of a process whose node has stopped, because its directory may be removed or used by another."""
+    for watch in _watches:
+        watch.is_needed = False
 
 
 def key_problems() -> Iterator[str]:

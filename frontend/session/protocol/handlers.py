@@ -97,14 +97,21 @@ _WAITS = LockConflict, MustWait, WouldBlock
 class Session(Client):
     """A SQL session, which handles the PostgreSQL protocol messages of one authenticated connection.
 
-    It implements `frontend.wire.session_contract.Session`.
+    It implements `frontend.wire.session_contract.Session`. If the session comes from another node, `restore` takes
+    the place of its initial settings.
     """
 
     __slots__ = ("_batches", "_prepared", "_reported", "_reported_version", "reads")
 
     timer: StatementTimer | None
 
-    def __init__(self, connection: Connection, services: Services, login: LoggedIn) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        services: Services,
+        login: LoggedIn,
+        restore: Callable[[Session], None] | None = None,
+    ) -> None:
         super().__init__(connection, services, login)
         self.reads = services.backend.reads
         self._batches: BoundedCache[bytes, PreparedBatch] = BoundedCache(BATCHES_MAX)
@@ -120,7 +127,10 @@ class Session(Client):
         identity.show_identity(self.context)
         self.context.system = SessionInformation(self)
         self.context.routines = SessionRoutines(self, dispatch.run)
-        initial_settings.apply(self.context, connection.startup)
+        if restore is None:
+            initial_settings.apply(self.context, connection.startup)
+        else:
+            restore(self)
         if services.options.profile.is_strict:
             strict.restrict(self)
         self.block.modes.load_defaults()

@@ -70,6 +70,7 @@ class PreparedStatement(msgspec.Struct, eq=False):
         values: The statement's long VALUES list, which is the input of its plan; otherwise None.
         lists: The statement's long IN lists of parameters, which its plan takes as arrays; otherwise None.
         described_columns: For an AS OF query, (type, name) of each column reported by Describe; None before Describe.
+            For a statement that has come from another node, the columns of its plan there.
     """
 
     name: str
@@ -244,6 +245,8 @@ class Statements:
             planned = self._plan_node(statement, node, types)
             if before is not None:
                 require_same_columns(before.columns, planned.columns)
+            elif (known := statement.described_columns) and known != [(c.type, c.name) for c in planned.columns]:
+                raise SqlError("0A000", "cached plan must not change result type", routine=_REVALIDATION)
             statement.planned = planned
             statement.parameters = planned.parameters
         else:

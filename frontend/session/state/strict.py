@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from frontend.errors import SqlError
 from frontend.session.state.client import Client, clients_of
+from frontend.session.state.clock import postgres_now
 from frontend.sql.dsql import rules, transaction
 from storage.catalog.objects import DATABASE_OID
 
@@ -16,7 +17,7 @@ def restrict(client: Client) -> None:
     if client.login.database != DATABASE_OID:
         raise _fatal(rules.OTHER_DATABASE.error(client.context.database_name))
     client.limits.files.fixed_limit = (rules.TEMPORARY_BYTES.maximum, rules.TEMPORARY_BYTES.error)
-    deadline = transaction.clock() + rules.CONNECTION_SECONDS.maximum
+    deadline = transaction.clock() + rules.CONNECTION_SECONDS.maximum - (postgres_now() - client.started_us) / 1e6
     client.connection.loop.call_later(CHECK_SECONDS, _end_if_old, client, deadline)
 
 

@@ -507,13 +507,13 @@ class SessionInformation:
         """Yield the named prepared statements of this session."""
         for statement in self._client.statements.by_name.values():
             if statement.name:
-                planned = statement.planned
+                planned, known = statement.planned, [oid for oid, _ in statement.described_columns or ()]
                 yield PreparedStatementRow(
                     statement.name,
                     statement.sql,
                     statement.prepared_us,
                     list(statement.parameters),
-                    [column.type for column in planned.columns] if planned is not None else None,
+                    [column.type for column in planned.columns] if planned is not None else known or None,
                     statement.from_sql,
                 )
 

@@ -902,12 +902,15 @@ class SessionSequences:
 
     def restorer(self) -> Callable[[], None]:
         """Return a function that restores currval and lastval to their current values."""
-        values, last = self._values.copy(), self._last
+        return partial(self.restore, self._values.copy(), self._last)
 
-        def restore() -> None:
-            self._values, self._last = values, last
+    def save(self) -> tuple[dict[int, int], int]:
+        """Return currval by OID, and `last_sequence`."""
+        return self._values, self._last
 
-        return restore
+    def restore(self, values: dict[int, int], last: int) -> None:
+        """Set currval and lastval to a result of `save`."""
+        self._values, self._last = values, last
 
     def discard(self) -> None:
         """Perform DISCARD SEQUENCES, which makes currval and lastval undefined again."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -67,6 +69,7 @@ class Shop:
     def gateway_session(self) -> psycopg.Connection[tuple[Any, ...]]:
         while (session := self.fleet.connect(0, self.cluster)).info.backend_pid >> NODE_SHIFT not in LEASED_NODES:
             session.close()
+        session.execute("LISTEN pinned")  # so that it cannot move
         return session
 
     @contextlib.contextmanager
@@ -129,6 +132,39 @@ def test_rising_and_falling_load(tmp_path: Path) -> None:
         assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
         shop.run("DROP TABLE bulk")
         shop.check_shrunk()
+
+
+def test_sessions_move_to_a_gateway_and_back_and_off_a_drained_host(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST, EAST, **SETTINGS) as fleet, ThreadPoolExecutor(12) as threads:
+        shop, stop, numbers = Shop(fleet, fleet.client().create_cluster()), threading.Event(), set[int]()
+        host = min(fleet.hosts_of(shop.cluster["identifier"]))
+        sessions = [
+            fleet.connect(each, shop.cluster) for each in fleet.hosts_of(shop.cluster["identifier"]) for _ in range(4)
+        ]
+
+        def node_of(session: psycopg.Connection[tuple[Any, ...]]) -> int:
+            query = "SELECT pg_backend_pid(), max(md5(name)) FROM item"
+            return int(session.execute(query).fetchall()[0][0]) >> NODE_SHIFT
+
+        def work(session: psycopg.Connection[tuple[Any, ...]]) -> None:
+            while not stop.is_set():
+                numbers.add(node_of(session))
+
+        working = [threads.submit(work, each) for each in sessions]
+        try:
+            shop.wait("moved to a gateway", lambda: any(each in LEASED_NODES for each in numbers.copy()))
+        finally:
+            stop.set()
+        assert not any(each.exception() for each in working)
+        shop.wait("members alone", lambda: not shop.extras())
+        time.sleep(8)  # long enough to pause, unless the machine is slow
+        assert not any(node_of(each) in LEASED_NODES for each in sessions)
+        fleet.drain(fleet.name(host))
+        shop.wait("drained", lambda: not (fleet.data(host) / "clusters" / shop.cluster["identifier"]).exists())
+        for session in sessions:
+            with session:
+                session.execute("INSERT INTO sale VALUES (gen_random_uuid())")
+        assert shop.run("SELECT count(*) FROM sale") == [(len(sessions),)]
 
 
 def test_faults_of_a_grown_cluster(tmp_path: Path) -> None:

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from deploy.control.fleet.placement import Capacity
-from deploy.control.fleet.scaling import BUILDS_MAX, Conditions, Scaler
+from deploy.control.fleet.scaling import BUILDS_MAX, Conditions, Scaler, sessions_to_shed
 from deploy.control.fleet.state import Node, Placement, Slot
-from deploy.control.service.channel import NodeLoad, StorageState
+from deploy.control.service.channel import NodeLoad, Shed, StorageState
 from deploy.control.service.settings import ServiceSettings
 from tests.deploy.control.fleet.test_placement import HOSTS
 
@@ -104,3 +104,19 @@ def test_nodes_leave_lost_and_draining_hosts_while_stewards_change() -> None:
         assert unwanted.isdisjoint(node.host for node in region.placement.extras)
     assert region.run(unwanted={"ea1"}, silent=set()) == (4, 2)
     assert "ea1" not in {node.host for node in region.placement.extras}
+
+
+def test_a_busy_node_shares_its_sessions_and_a_leaving_gateway_gives_up_all() -> None:
+    member, gateway = Node(1, "ea1", SLOT), Node(1001, "eb1", Slot("e", "gateway", "shop"))
+    placement = Placement("shop", (SLOT,), (member,), extras=(gateway,))
+    busy, idle = NodeLoad(1.0, 30, True, 10), NodeLoad(0.1, 2, True, 2)
+    for own, other, expected in (
+        (busy, idle, Shed(4, 1001)),
+        (NodeLoad(0.5, 30, True, 10), idle, None),
+        (NodeLoad(1.0, 30, True, 10, uses_columns=True), idle, None),
+        (busy, NodeLoad(0.1, 9, True, 9), None),
+        (busy, NodeLoad(0.9, 2, True, 2), None),
+        (busy, NodeLoad(), None),
+    ):
+        assert sessions_to_shed(member, placement, {member: own, gateway: other}.__getitem__) == expected
+    assert sessions_to_shed(Node(1001, "eb1", gateway.slot, "leaving"), placement, lambda _: busy) == Shed(30)
