@@ -152,7 +152,7 @@ class Faults:
     def peer_at(self, host: str, port: int) -> str:
         """Return the name of the peer at this address, or "" if it is not a known peer."""
         added = (name for name, added_port in self.settings.added_ports.items() if added_port == port)
-        return self._names.get((host, port)) or next(added, "")
+        return next(added, "") or self._names.get((host, port), "")
 
     def delay_seconds(self, name: str, *, is_return: bool = False) -> float:
         """Return the delay of one message to a peer, or from it, including jitter."""

@@ -69,6 +69,8 @@ def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:
 def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "CREATE TABLE t (id int)")
+    fleet.sleep()  # new processes read the delays before they connect
+    fleet.faults.set_wan(dict.fromkeys(SMALL_WAN, 60_000))
     with fleet.connect(0, first) as direct, fleet.connect(1, first) as relayed:
 
         def seconds_of(connection: psycopg.Connection[Any], statement: bytes) -> float:
@@ -76,9 +78,8 @@ def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
             connection.execute(statement)
             return time.monotonic() - began
 
-        fleet.faults.set_wan(dict.fromkeys(SMALL_WAN, 60_000))
-        until(lambda: all(seconds_of(direct, b"INSERT INTO t VALUES (1)") >= 0.06 for _ in range(5)))
-        until(lambda: all(seconds_of(relayed, b"") >= 0.06 for _ in range(5)))
+        assert min(seconds_of(direct, b"INSERT INTO t VALUES (1)") for _ in range(10)) >= 0.06
+        assert min(seconds_of(relayed, b"") for _ in range(10)) >= 0.06
         fleet.faults.set_wan(SMALL_WAN)
     fleet.faults.partition([2])
     until(lambda: f"host {fleet.name(2)} is silent" in fleet.status().problems)

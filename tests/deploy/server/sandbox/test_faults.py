@@ -107,6 +107,11 @@ def test_each_direction_has_its_own_delay_and_jitter(tmp_path: Path) -> None:
         assert least <= min(drawn) < least + 0.001 < max(drawn) <= least + 0.002
 
 
+def test_a_member_of_a_fleet_has_the_faults_of_its_host(tmp_path: Path) -> None:
+    write_faults(file := tmp_path / "faults.json", FaultSettings(added_ports={"host": 7400}))
+    assert Faults(file, [Peer("node-2", "127.0.0.1", 7400)]).peer_at("127.0.0.1", 7400) == "host"
+
+
 def test_close_follows_the_data_in_flight(tmp_path: Path) -> None:
     async def test() -> None:
         received = asyncio.Queue[bytes]()
