@@ -13,7 +13,7 @@ Boreal with its default encryption.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
@@ -50,17 +50,18 @@ def postgresql(settings: dict[str, str]) -> Iterator[Target]:
             PostgresServer({**settings, "wal_level": "replica", "max_wal_senders": "6"}, port=port)
         )
         standbys = [stack.enter_context(Standby(port, name, settings)) for name in STANDBYS]
-        primary.execute(f"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({', '.join(STANDBYS)})'")
-        primary.execute("SELECT pg_reload_conf()")
-        _wait_for_standbys(primary)
+        make_synchronous(primary, STANDBYS)
         first, *others = [each.process.pid for each in (primary, *standbys) if each.process]
         yield Target("PostgreSQL", "127.0.0.1", port, first, standby_processes=tuple(others))
 
 
-def _wait_for_standbys(primary: PostgresServer) -> None:
+def make_synchronous(primary: PostgresServer, names: Sequence[str]) -> None:
+    """Make commits wait for one of these standbys. Raise RuntimeError unless all of them follow in time."""
+    primary.execute(f"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({', '.join(names)})'")
+    primary.execute("SELECT pg_reload_conf()")
     deadline = time.monotonic() + _STREAMING_SECONDS_MAX
     wanted = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'"
-    while primary.execute(wanted) != str(len(STANDBYS)):
+    while primary.execute(wanted) != str(len(names)):
         if time.monotonic() > deadline:
             raise RuntimeError("the standbys do not follow")
         time.sleep(0.1)

@@ -4,6 +4,7 @@
     python -m loadtest.regions reads       strong reads under write load on each read path; finds stale reads (2 min)
     python -m loadtest.regions join        a member with an empty disk joins under load and becomes a voter (minutes)
     python -m loadtest.regions hot         both regions write the same hundred rows (30 s)
+    python -m loadtest.regions round-trips what statements cost in each region of a fleet, while both write (2 min)
 
 Each command prints a table. With --json FILE, it also writes the results as JSON.
 """
@@ -14,7 +15,7 @@ import argparse
 import json
 from pathlib import Path
 
-from loadtest.regions import hot, join, latency, reads
+from loadtest.regions import hot, join, latency, reads, round_trips
 from loadtest.regions.measure import ROWS
 
 
@@ -52,6 +53,10 @@ def main() -> None:
     command.add_argument("--sessions", type=int, default=8, help="in each region")
     command.add_argument("--seconds", type=float, default=20.0)
     command.set_defaults(run=lambda given: hot.run(given.setting, given.sessions, given.seconds))
+    command = commands.add_parser("round-trips", help="latency in each region of a fleet, in round trips")
+    command.add_argument("--seconds", type=float, default=7.0, help="for each operation")
+    command.add_argument("--wakes", type=int, default=3, help="in each region")
+    command.set_defaults(run=lambda given: round_trips.run(given.seconds, given.wakes))
     for command in commands.choices.values():
         command.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to this file")
     given = parser.parse_args()

@@ -5,7 +5,8 @@ python -m loadtest.report --quick --output DIR   a smoke test with tiny data set
 python -m loadtest.report --render               rewrite the page and the charts from the saved results
 python -m loadtest.report --only SECTION ...     measure these sections, and keep the others
 
-The sections of `commands.py` are measured only with `--only`, because two of them need root. A whole run keeps them.
+The sections of `commands.py` and `regions` are measured only with `--only`, because two of them need root and one
+installs Wagtail. A whole run keeps them.
 """
 
 from __future__ import annotations
@@ -52,7 +53,9 @@ def main() -> None:
         with suppress(OSError, msgspec.DecodeError):  # there are no earlier results
             former = read(saved)
             results.outputs.update(former.outputs)
-            results.separate.update({name: former.separate[name] for name in former.outputs})
+            kept = {name: rows for name, rows in former.workloads.items() if name == page.REGIONS}
+            results.separate.update({name: former.separate[name] for name in (*former.outputs, *kept)})
+            results = msgspec.structs.replace(results, workloads=kept | results.workloads)
         save(results, saved)
     try:
         results = read(saved)

@@ -24,6 +24,15 @@ class Command(NamedTuple):
 
 
 COMMANDS = {
+    "round-trips": Command(
+        "Round trips between regions",
+        "loadtest.regions round-trips",
+        "A fleet has three hosts in each of two regions and in that of the witness. Its settings are the defaults, "
+        "except for `profile = postgres` and `idle_seconds = 1`. In each region, one client commits to a table of "
+        "1,000 rows all the time, and two more repeat an operation on that table. The figures are whole latencies, "
+        "including CPU time and TLS handshakes, divided by the mean round trip. Up to a count of 100, p99 is the "
+        "maximum.",
+    ),
     "throughput": Command(
         "More gateways and storage nodes",
         "loadtest.scale throughput",

@@ -22,8 +22,9 @@ from loadtest.application_queries import QUERIES, Query
 from loadtest.builds import ROOT, wait_until_idle
 from loadtest.cpu_time import Times
 from loadtest.datasets import connect, loaded_servers
+from loadtest.regions import applications as two_regions
 from loadtest.report.commands import COMMANDS
-from loadtest.report.page import SECTIONS
+from loadtest.report.page import REGIONS, SECTIONS
 from loadtest.report.results import THROUGHPUT_UNIT, Environment, Measurement, Results, Sizes
 from loadtest.target import Target
 from loadtest.tpcc import __main__ as tpcc
@@ -85,6 +86,8 @@ def measure_all(*, quick: bool, only: str | None = None) -> Results:
         "bulk": _bulk(sizes),
         "startup": _startup(sizes),
     }
+    if only == REGIONS:
+        workloads[REGIONS] = _regions(sizes)
     measured = {}
     for name, measurements in workloads.items():
         if only not in (None, name):
@@ -122,6 +125,11 @@ def _environment() -> Environment:
         postgresql_version=shown.pop("server_version"),
         postgresql_settings=shown,
     )
+
+
+def _regions(sizes: Sizes) -> Iterator[Measurement]:
+    measurements = two_regions.measure(sizes.rounds, 4 * sizes.pgbench_seconds)
+    yield from sorted(measurements, key=lambda each: each.name.startswith("Near"))
 
 
 def _pgbench(sizes: Sizes, *, replicated: bool) -> Iterator[Measurement]:

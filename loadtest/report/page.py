@@ -7,6 +7,8 @@ import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from loadtest.report.commands import COMMANDS
 from loadtest.report.results import Measurement, Results, format_number, format_ratio
 
@@ -18,7 +20,22 @@ class Section(NamedTuple):
     description: str
 
 
+REGIONS = "regions"
+"""The section at the top of the page. It measures the network more than the servers, so the summary leaves it out."""
+
 SECTIONS = {
+    REGIONS: Section(
+        "Users in two regions",
+        "Users work in two regions at once, with a simulated round trip of 80 ms that has unequal directions and "
+        "jitter. Boreal is a fleet with `profile = postgres`, and users connect to their own region. PostgreSQL has "
+        "its primary in the near region and a synchronous standby in the far one, so neither system loses a commit "
+        "with a region. All its users connect to the primary; an application that sends reads to the standby, or uses "
+        "stored procedures, would need fewer round trips. TPC-C has four small warehouses with one terminal each, "
+        "which runs all five transactions without think times. These are not official TPC-C results. Wagtail, a "
+        "content management system, runs its project template with one process and one user in each region. A round "
+        "records median latencies, including retries, and has only one or a few samples of operations that take "
+        "seconds. A ratio of 5 means that Boreal takes a fifth of the time.",
+    ),
     "pgbench-one-node": Section(
         "Transactions on one node",
         "PostgreSQL's `pgbench` runs at scale {0.pgbench_scale} for {0.pgbench_seconds} s per round. Select-only reads "
@@ -94,6 +111,10 @@ def render(results: Results) -> str:
                 "with tiny data sets, possibly on a busy machine. `make benchmarks` replaces them."
             )
         )
+    if REGIONS in results.workloads:
+        others = dict(results.workloads)
+        blocks += [*_workload(REGIONS, others.pop(REGIONS), results), "## Summary without network delay"]
+        results = replace(results, workloads=others)
     blocks += [*_summary(results), *_method(results)]
     for name, measurements in results.workloads.items():
         blocks += _workload(name, measurements, results)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from loadtest.report.page import SECTIONS, render
+from loadtest.report.page import REGIONS, SECTIONS, render
 from loadtest.report.results import Measurement, fingerprint, format_number, read
 from tests.loadtest.test_side_by_side import ROOT, run
 
@@ -22,7 +22,7 @@ def check_output(directory: Path) -> None:
     results = read(directory / "benchmarks" / "results.json")
     advice = "run `python -m loadtest.report --render`"
     assert (directory / "benchmarks.md").read_text("utf-8") == render(results), advice
-    assert list(results.workloads) == list(SECTIONS)
+    assert list(results.workloads) == [name for name in SECTIONS if name != REGIONS or name in results.separate]
     for name, measurements in results.workloads.items():
         assert fingerprint(measurements) in (directory / "benchmarks" / f"{name}.svg").read_text("utf-8"), advice
         assert {len(each.ratios) for each in measurements} == {results.sizes.rounds}
@@ -59,6 +59,12 @@ def test_page_reports_ratios_ranges_and_the_worst_result() -> None:
     doubtful = render(replace(results, quick=True, environment=replace(saved.environment, uncommitted_changes=True)))
     assert "placeholder" in doubtful
     assert "with uncommitted changes" in doubtful
+
+
+def test_two_regions_come_first_and_do_not_count_in_the_summary() -> None:
+    workloads = {REGIONS: [Measurement("far", "ms", [1], [5])], "tpch": [Measurement("slower", "ms", [4], [1])]}
+    text = render(replace(read(REFERENCE / "benchmarks" / "results.json"), workloads=workloads))
+    assert text.index("regions.svg") < text.index("Of 1 measurements")
 
 
 def test_a_section_that_was_measured_separately_names_its_commit() -> None:

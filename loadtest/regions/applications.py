@@ -1,0 +1,148 @@
+"""TPC-C and Wagtail with users in two regions, on a fleet and on PostgreSQL with a synchronous standby.
+
+`python -m loadtest.report --only regions` runs this. The first run installs Wagtail into `build/`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import psycopg
+from psycopg import IsolationLevel
+
+from loadtest.builds import ROOT
+from loadtest.postgresql import PostgresServer, client
+from loadtest.regions.wan import wan_fleet, with_standby
+from loadtest.report.results import Measurement
+from loadtest.target import free_port
+from loadtest.tpcc import transactions
+from loadtest.tpcc.conditions import violated
+from loadtest.tpcc.tables import load
+from loadtest.tpcc.values import Scale, TpccRandom
+
+WAGTAIL = "wagtail==8.1.1"
+SCALE = Scale(warehouses=4, customers=100, items=2000)
+"""Each warehouse has one terminal. The regions have the warehouses alternately."""
+ATTEMPTS_MAX = 100
+_SHOWN = {transactions.new_order: "New-Order", transactions.payment: "Payment"}
+_DECK = [*_SHOWN] * 10 + [transactions.order_status, transactions.delivery, transactions.stock_level]
+
+Samples = dict[str, list[float]]
+User = Callable[[float], Samples]
+"""Works for at least so many seconds, and returns the latencies of each operation in seconds."""
+
+
+def measure(rounds: int, seconds: float) -> Iterator[Measurement]:
+    """Yield median latencies. Raise RuntimeError if a user fails or TPC-C's consistency conditions do not hold."""
+    with ExitStack() as stack:
+        project = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-wagtail-")))
+        program = _make_project(project)
+        primary = stack.enter_context(PostgresServer({"timezone": "UTC"}, port=free_port()))
+        # The migrations have hundreds of commits, so they run without delay, and Boreal gets their result.
+        subprocess.run([*program, local := f"{primary.dsn} port={primary.port}", "install"], check=True)
+        dump = subprocess.check_output([client("pg_dump"), "--no-owner", "--rows-per-insert=100", local])
+        systems = [stack.enter_context(wan_fleet()).create_endpoints(), stack.enter_context(with_standby(primary))]
+        with psycopg.connect(systems[0][0], autocommit=True) as connection:
+            connection.execute(re.sub(rb"(?m)^\\(un)?restrict .*", b"", dump), prepare=False)
+        for near, _ in systems:
+            with psycopg.connect(near, autocommit=True) as connection:
+                load(connection, SCALE)
+        for level in (IsolationLevel.READ_COMMITTED, IsolationLevel.REPEATABLE_READ):
+            users = [
+                [stack.enter_context(_terminal(each[n % 2], n + 1, level)) for n in range(SCALE.warehouses)]
+                for each in systems
+            ]
+            yield from _compare(f"TPC-C {{}}, {level.name.replace('_', ' ').lower()}", users, rounds, seconds)
+        for near, _ in systems:
+            with psycopg.connect(near, autocommit=True) as connection:
+                if problems := violated(connection):
+                    raise RuntimeError(f"TPC-C's consistency conditions do not hold: {problems}")
+        users = [[stack.enter_context(_wagtail([*program, each[n], str(n)])) for n in (0, 1)] for each in systems]
+        yield from _compare("Wagtail, {}", users, rounds, seconds)
+
+
+def _compare(title: str, systems: list[list[User]], rounds: int, seconds: float) -> Iterator[Measurement]:
+    """Alternate between Boreal's users and PostgreSQL's. Those with an even index are in the near region."""
+    medians: dict[str, tuple[list[float], list[float]]] = {}
+    with ThreadPoolExecutor(sum(map(len, systems))) as threads:
+        list(threads.map(lambda user: user(0.0), systems[0] + systems[1]))  # fills the caches
+        for system in [0, 1] * rounds:
+            found = list(threads.map(lambda user: user(seconds), systems[system]))
+            for side, region in enumerate(("Near", "Far")):
+                for name in found[side]:
+                    median = statistics.median(one for each in found[side::2] for one in each[name])
+                    medians.setdefault(f"{region}: {title.format(name)}", ([], []))[system].append(
+                        round(1000 * median, 2)
+                    )
+    for name, (ours, theirs) in medians.items():
+        yield Measurement(name, "ms", ours, theirs)
+
+
+@contextmanager
+def _terminal(address: str, warehouse: int, level: IsolationLevel) -> Iterator[User]:
+    chance, cards = TpccRandom(), _DECK[:0]
+
+    def use(seconds: float) -> Samples:
+        deadline = time.perf_counter() + seconds
+        samples: Samples = {name: [] for name in _SHOWN.values()}
+        while True:
+            missing = [kind for kind, name in _SHOWN.items() if not samples[name]]
+            if (is_late := time.perf_counter() >= deadline) and not missing:
+                return samples
+            cards[:] = cards or chance.sample(_DECK, len(_DECK))
+            kind = missing[0] if is_late else cards.pop()
+            taken = _transact(connection, kind(chance, SCALE, warehouse))
+            if kind in _SHOWN:
+                samples[_SHOWN[kind]].append(taken)
+
+    # Preparing a statement would cost PostgreSQL's far users a round trip, which rounds this short do not recover.
+    with psycopg.connect(address, autocommit=True, prepare_threshold=None) as connection:
+        connection.isolation_level = level
+        yield use
+
+
+def _transact(connection: transactions.Connection, work: transactions.Work) -> float:
+    """Return the seconds that a transaction takes, including its retries."""
+    began = time.perf_counter()
+    for _ in range(ATTEMPTS_MAX):
+        try:
+            with connection.transaction():
+                work(connection)
+        except (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected):
+            continue
+        return time.perf_counter() - began
+    raise RuntimeError(f"a transaction has conflicted {ATTEMPTS_MAX} times")
+
+
+def _make_project(directory: Path) -> list[str]:
+    """Create a project from Wagtail's template, and return the command of `wagtail_user.py` in it."""
+    binaries = ROOT / "build" / "wagtail" / "bin"
+    if not (binaries / "pip").exists():
+        subprocess.run([sys.executable, "-m", "venv", binaries.parent], check=True)
+    subprocess.run([binaries / "pip", "install", "-q", WAGTAIL, "psycopg[binary]"], check=True)
+    subprocess.run([binaries / "wagtail", "start", "cms", directory], check=True, stdout=subprocess.DEVNULL)
+    return [str(binaries / "python"), str(shutil.copy(Path(__file__).with_name("wagtail_user.py"), directory))]
+
+
+@contextmanager
+def _wagtail(command: list[str]) -> Iterator[User]:
+    def use(seconds: float) -> Samples:
+        assert process.stdout is not None
+        print(seconds, file=process.stdin, flush=True)
+        if not (line := process.stdout.readline()):
+            raise RuntimeError("a request to Wagtail has failed; its error is above")
+        return dict(json.loads(line))
+
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        yield use

@@ -1,0 +1,77 @@
+"""One region's server of a Wagtail site, with its user. It runs in Wagtail's environment, in a new project `cms`.
+
+    python wagtail_user.py CONNECTION_STRING install
+    python wagtail_user.py CONNECTION_STRING REGION
+
+The second form reads a number of seconds from each line of input, makes requests for that long, and prints their
+latencies in seconds as JSON. Requests pass through all of Django's middleware, but not through a socket.
+"""
+
+import json
+import os
+import sys
+import time
+
+import django
+from django.conf import settings
+from django.core.management import call_command
+from psycopg.conninfo import conninfo_to_dict
+
+PAGES, THINK_SECONDS = 10, 0.1
+
+
+def install() -> None:
+    """Create the tables, and an editor and a section of pages for each region."""
+    from django.contrib.auth.models import User
+    from home.models import HomePage
+
+    call_command("migrate", verbosity=0)
+    home = HomePage.objects.get()
+    for region in "01":
+        User.objects.create_superuser(region)
+        section = home.add_child(instance=HomePage(title=f"Section {region}", slug=region))
+        for number in range(PAGES):
+            section.add_child(instance=HomePage(title=f"Report {number}", slug=f"report-{number}"))
+
+
+def use(region: str) -> None:
+    """Read the other region's section, and edit a page in this one's."""
+    from django.contrib.auth.models import User
+    from django.test import Client
+    from home.models import HomePage
+
+    reader, editor = Client(), Client()
+    editor.force_login(User.objects.get(username=region))
+    section = HomePage.objects.get(slug=region)
+    page = section.get_first_child()
+    form = {"slug": page.slug, "action-publish": "1"}
+    requests = {
+        "view a page": (200, lambda: reader.get(f"/{1 - int(region)}/{page.slug}/")),
+        "list pages": (200, lambda: editor.get(f"/admin/pages/{section.pk}/")),
+        "publish a page": (302, lambda: editor.post(f"/admin/pages/{page.pk}/edit/", form)),
+    }
+    for line in sys.stdin:
+        deadline = time.perf_counter() + float(line)
+        samples: dict[str, list[float]] = {}
+        while not samples or time.perf_counter() < deadline:
+            form["title"] = f"Report {time.time_ns()}"
+            for name, (status, request) in requests.items():
+                began = time.perf_counter()
+                assert request().status_code == status, name
+                samples.setdefault(name, []).append(time.perf_counter() - began)
+                time.sleep(THINK_SECONDS)
+        assert HomePage.objects.get(pk=page.pk).title == form["title"]
+        print(json.dumps(samples), flush=True)
+
+
+if __name__ == "__main__":
+    os.environ["DJANGO_SETTINGS_MODULE"] = "cms.settings.dev"
+    options = conninfo_to_dict(sys.argv[1])
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "CONN_MAX_AGE": None}
+    settings.DATABASES = {"default": {**database, "OPTIONS": options}}
+    settings.DEBUG = False
+    django.setup()
+    if sys.argv[2] == "install":
+        install()
+    else:
+        use(sys.argv[2])
