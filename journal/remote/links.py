@@ -5,9 +5,9 @@ therefore needs no connection setup, and requests that are open at the former me
 client whose relay passes the current member's status on (`journal.remote.relays`) asks only every five seconds.
 
 Among the members that are ready and have the events that the client needs, it prefers those of its own region, then
-those that do not lead, then the first by name. The clients of a region thus use the same member, and a storage node
-receives an event at the same time as the gateway that will ask for its rows. A member's local gateway has
-the member's name, and prefers that member to all others.
+voters if there are several regions, then those that do not lead, then the first by name. The clients of a region thus
+use the same member, and a storage node receives an event at the same time as the gateway that will ask for its rows. A
+member's local gateway has the member's name, and prefers that member to all others.
 """
 
 from __future__ import annotations
@@ -134,6 +134,7 @@ class Links:
             (
                 link.name != own.name,
                 link.channel.region != own.region,
+                link.status.is_standby,
                 link.status.leader == link.name,
                 link.name,
                 link.channel,

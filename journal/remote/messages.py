@@ -57,6 +57,7 @@ class Status(msgspec.Struct, array_like=True):
         entry_bytes_max, transaction_bytes_max, bulk_keys_max: As in `journal.settings.ReplicaSettings`.
         member_formats: As in `journal.raft.transport`.
         has_holders: Whether members hold read leases.
+        is_standby: Whether it has no vote in a cluster with several regions, and so learns of commits late.
     """
 
     is_ready: bool
@@ -72,6 +73,7 @@ class Status(msgspec.Struct, array_like=True):
     bulk_keys_max: int
     member_formats: dict[str, int]
     has_holders: bool = False
+    is_standby: bool = False
 
 
 class Read(msgspec.Struct, array_like=True):

@@ -133,6 +133,7 @@ class MemberPort:
             settings.bulk_keys_max,
             transport.member_formats(),
             replica.reads.has_holders,
+            not replica.consensus.is_voter and transport.is_multi_region(),
         )
 
     def _closed_us(self) -> int:

@@ -51,6 +51,19 @@ class Operator:
         """Start adding a spare node as a voter."""
         self._begin(self.join(spare))
 
+    def move_vote(self, first: SimulatedNode, second: SimulatedNode) -> None:
+        """Start moving one vote from `first` to `second`, which may be a spare, and back."""
+        self._begin(self._move_vote(first, second))
+
+    async def _move_vote(self, first: SimulatedNode, second: SimulatedNode) -> None:
+        if second.absent:
+            await self.join(second)
+        for voter, standby in ((first, second), (second, first)):
+            await self.change(Change.PROMOTE, standby)
+            await self.change(Change.DEMOTE, voter)
+            self._cluster.count("voter demoted")
+            await asyncio.sleep(self._chance.random() * 0.5)
+
     def _begin(self, work: Coroutine[None, None, None]) -> None:
         assert not self.busy
         self.busy = True
@@ -104,7 +117,7 @@ class Operator:
                 if _is_done(leader.replica, change, node.name):
                     self._cluster.trace("-", f"{change.value} {node.name}: confirmed by {leader.name}")
                     return
-                if change is Change.REMOVE and leader is node:
+                if change in (Change.DEMOTE, Change.REMOVE) and leader is node:
                     leader.call(leader.replica.members.transfer)
                 else:
                     verdict = await self._ask(leader, change, member)
@@ -135,7 +148,7 @@ def _is_done(leader: Replica, change: Change, name: str) -> bool:
     known = leader.membership.configuration.member(name)
     if change is Change.REMOVE:
         return known is None
-    return known is not None and (change is Change.ADD or known.voter)
+    return known is not None and (change is Change.ADD or known.voter == (change is Change.PROMOTE))
 
 
 def replace(nemesis: Nemesis, cluster: Cluster) -> bool:
@@ -145,6 +158,14 @@ def replace(nemesis: Nemesis, cluster: Cluster) -> bool:
     node = nemesis.chance.choice(cluster.members)
     cluster.trace(node.name, "will be replaced")
     nemesis.operator.replace(node, disk_first=nemesis.chance.random() < 0.5)
+    return True
+
+
+def move_vote(nemesis: Nemesis, cluster: Cluster) -> bool:
+    """Inject takeovers between the first of three voters and the spare, which is in the same region."""
+    if nemesis.operator.busy or len(cluster.nodes) != 4:
+        return False
+    nemesis.operator.move_vote(cluster.nodes[0], cluster.nodes[3])
     return True
 
 

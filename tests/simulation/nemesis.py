@@ -18,7 +18,7 @@ from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from tests.journal.simulated import Loss
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.leadership import ambush, return_of_the_leader, sleep, transfer
-from tests.simulation.members import Operator, grow, replace
+from tests.simulation.members import Operator, grow, move_vote, replace
 
 Undo = Callable[[], None]
 Faults = dict[str, tuple[int, Callable[["Nemesis", Cluster], bool]]]
@@ -354,7 +354,12 @@ FAULTS: Faults = {
 }
 """Maps each fault's name to (weight, function). The function returns False if it finds no target."""
 
-ON_REQUEST: Faults = {"catch_up": (1, Nemesis.catch_up), "sleep": (8, sleep), "old_image": (24, Nemesis.old_image)}
+ON_REQUEST: Faults = {
+    "catch_up": (1, Nemesis.catch_up),
+    "sleep": (8, sleep),
+    "old_image": (24, Nemesis.old_image),
+    "move_vote": (12, move_vote),
+}
 """Faults that occur only if a plan names them."""
 
 CLOCKS = ("jump_clock", "drift_clock")
