@@ -308,6 +308,7 @@ def _budget(value: str, definition: Definition) -> str:
 
 
 ANALYTICS = "boreal.analytics"
+CROSS_REGION_LOCKS = "boreal.cross_region_locks"
 COMMIT_FAILURE_SHARE = "boreal.commit_failure_share"
 
 
@@ -459,6 +460,9 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition(COMMIT_FAILURE_SHARE, "0", _share, (
         "For testing retry code: the share, from 0 to 1, of writing transactions that fail at COMMIT with 40001."
     )),
+    Definition(CROSS_REGION_LOCKS, "auto", _choice, (
+        "Whether READ COMMITTED writes lock their rows in all regions: in tables that have shown a need, or always."
+    ), values=("auto", "always")),
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
     )),
@@ -877,6 +881,16 @@ class Settings:
     def set_base(self, name: str, value: str) -> None:
         """Apply a startup or role setting, which becomes the value that RESET restores."""
         self._base[name.lower()] = self.normalize(name, value)
+        self.formats = TextFormats(self)
+        self.version += 1
+
+    def save(self) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the values that RESET restores and those that have been set, outside a transaction."""
+        return self._base, self._values
+
+    def restore(self, base: dict[str, str], values: dict[str, str]) -> None:
+        """Replace all values of a new session by those from `save`."""
+        self._base, self._values = base, values
         self.formats = TextFormats(self)
         self.version += 1
 
