@@ -11,13 +11,16 @@ import json
 import os
 import sys
 import time
+from collections.abc import Callable
+from typing import Any
 
 import django
 from django.conf import settings
 from django.core.management import call_command
+from django.db import OperationalError
 from psycopg.conninfo import conninfo_to_dict
 
-PAGES, THINK_SECONDS = 10, 0.1
+PAGES, THINK_SECONDS, ATTEMPTS_MAX = 10, 0.1, 20
 
 
 def install() -> None:
@@ -32,6 +35,18 @@ def install() -> None:
         section = home.add_child(instance=HomePage(title=f"Section {region}", slug=region))
         for number in range(PAGES):
             section.add_child(instance=HomePage(title=f"Report {number}", slug=f"report-{number}"))
+
+
+def status_of(request: Callable[[], Any]) -> int:
+    """Return a request's HTTP status. Report a conflict or a deadlock and try again, as the user would."""
+    for _ in range(ATTEMPTS_MAX):
+        try:
+            return int(request().status_code)
+        except OperationalError as error:
+            if getattr(error.__cause__, "sqlstate", "") not in ("40001", "40P01"):
+                raise
+            print(f"Wagtail has failed a request, which is repeated: {error}", file=sys.stderr)
+    return 500
 
 
 def use(region: str) -> None:
@@ -57,7 +72,7 @@ def use(region: str) -> None:
             form["title"] = f"Report {time.time_ns()}"
             for name, (status, request) in requests.items():
                 began = time.perf_counter()
-                assert request().status_code == status, name
+                assert status_of(request) == status, name
                 samples.setdefault(name, []).append(time.perf_counter() - began)
                 time.sleep(THINK_SECONDS)
         assert HomePage.objects.get(pk=page.pk).title == form["title"]
