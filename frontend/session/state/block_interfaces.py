@@ -8,6 +8,7 @@ from typing import Protocol
 from frontend.evaluation.context import Context
 from frontend.session.state.block_state import Event
 from frontend.sql.ddl.draft import CatalogDraft, DraftMark
+from frontend.transaction.cross_region_locks import CrossRegionLocks
 from frontend.transaction.guarded_store import GuardedStore
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
@@ -51,6 +52,7 @@ class Block(Protocol):
 
     session: Owner
     transaction: Transaction | None
+    cross_region_locks: CrossRegionLocks | None
     draft: CatalogDraft | None
     temporary: TemporaryObjects | None
     newest: CurrentCatalog
