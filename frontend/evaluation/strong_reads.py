@@ -52,11 +52,6 @@ class StrongReads(Protocol):
         """Return the read path in use (local or index), as reported by SHOW boreal.read_path."""
         ...
 
-    @property
-    def has_holders(self) -> bool:
-        """Check whether members in other regions hold read leases. Only then does `barrier` use `accept`."""
-        ...
-
     def barrier(self, done: BarrierDone, accept: Accept | None = None) -> None:
         """Call `done` once the storage view contains every commit that was acknowledged before this call.
 
@@ -71,7 +66,6 @@ class LocalReads:
 
     waits = False
     path = "local"
-    has_holders = False
 
     def barrier(self, done: BarrierDone, accept: Accept | None = None) -> None:
         """Raise RuntimeError: `waits` is always false, so callers never need a barrier."""

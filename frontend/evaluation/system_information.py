@@ -239,7 +239,7 @@ class StatementRow(NamedTuple):
     """A row of pg_stat_statements: call count and timing of one statement for a role and database (OIDs).
 
     `number` is the query ID, which is derived from the statement's text. `dpus` is (compute, read, write, multi-region
-    write), without transaction minima.
+    write), without transaction minima. `region_waits_ms` is by cause (`frontend.transaction.region_waits`).
     """
 
     role: int
@@ -255,6 +255,7 @@ class StatementRow(NamedTuple):
     bytes_read: int
     bytes_written: int
     dpus: tuple[float, float, float, float]
+    region_waits_ms: tuple[float, ...]
 
 
 class UsageHour(NamedTuple):

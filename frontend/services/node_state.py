@@ -39,6 +39,7 @@ from frontend.sql.planner.statistics import Statistics
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import Slots
 from frontend.transaction.locks import LockTable
+from frontend.transaction.region_waits import CAUSES
 from frontend.vectors.store import VectorStore
 from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
 from storage.local.temporary_tables import TemporaryStore
@@ -118,6 +119,7 @@ class Services:
         self.row_locks = LockTable()
         self.region_locks = RegionLocks(self.region, self.row_locks, view, monotonic, backend.hurry)
         self.cluster_manager = ClusterManager(self.region, self.region_locks, monotonic)
+        self.region_wait_seconds = [0.0] * len(CAUSES)
         self.sessions = SessionRegistry(self.region)
         self.committer = Committer(backend)
         self.identifiers = IdentifierAllocator(node_id)

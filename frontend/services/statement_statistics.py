@@ -12,7 +12,7 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from operator import attrgetter
+from operator import add, attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,6 +22,7 @@ from frontend.evaluation.system_information import StatementRow
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.redaction import normalized
 from frontend.transaction.dpu import dpus
+from frontend.transaction.region_waits import CAUSES
 from journal.durable_files import replace_file
 
 STATEMENTS_MAX = 5000
@@ -56,6 +57,7 @@ class _Totals(NamedTuple):
     cpu_seconds: float
     bytes_read: int
     bytes_written: int
+    region_seconds: tuple[float, ...] = (0.0,) * len(CAUSES)
 
 
 Entry = tuple[_Key, _Totals]
@@ -68,7 +70,7 @@ class StatementTimings:
 
     Attributes:
         latest: Recent execution times in seconds, not yet aggregated. Sessions append directly until the list is full.
-        cpu_seconds, bytes_read, bytes_written: Totals from the sessions' meters.
+        cpu_seconds, bytes_read, bytes_written, region_seconds: Totals from the sessions' meters.
     """
 
     text: str
@@ -81,6 +83,7 @@ class StatementTimings:
     cpu_seconds: float = 0.0
     bytes_read: int = 0
     bytes_written: int = 0
+    region_seconds: tuple[float, ...] = (0.0,) * len(CAUSES)
 
     @property
     def query_id(self) -> int:
@@ -108,6 +111,7 @@ class StatementTimings:
         self.cpu_seconds += other.cpu_seconds
         self.bytes_read += other.bytes_read
         self.bytes_written += other.bytes_written
+        self.region_seconds = tuple(map(add, self.region_seconds, other.region_seconds))
 
     def _add(self, count: int, mean: float, squares: float, shortest: float, longest: float) -> None:
         apart, calls = mean - self.mean, self.calls + count
@@ -196,6 +200,7 @@ class StatementStatistics:
                 times.bytes_read,
                 times.bytes_written,
                 dpus(times.cpu_seconds, times.bytes_read, times.bytes_written, is_multi_region=is_multi_region),
+                tuple([1000 * each for each in times.region_seconds]),
             )
 
     def entries(self) -> list[Entry]:

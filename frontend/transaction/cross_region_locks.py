@@ -41,6 +41,7 @@ from frontend.transaction.locks import (
     Waiter,
     strength_of,
 )
+from frontend.transaction.region_waits import LOCK
 from frontend.transaction.remote_locks import (
     AWAITED,
     FEW_REQUESTS,
@@ -458,6 +459,8 @@ class CrossRegionLocks(LockTable):
 
     def _request(self, kind: Kind[Any, Answer], requests: list[Request], done: Callable[[int], object]) -> None:
         """Send requests, record the granted ones, and call `done` with `Answer.granted_count` from the event loop."""
+        if (waits := self._transaction.meter.region_waits) is not None:
+            done = waits.timed(LOCK, done)
         self._open = _OpenRequest(kind, (Take if kind is TAKE else TakeAny)(*self._identity(), requests), done)
         self._leases.round_trips_count += self._leases.is_manager_distant
         self.request_again()

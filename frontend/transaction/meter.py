@@ -22,6 +22,7 @@ from operator import sub
 from time import perf_counter
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN, READ_BYTES_MIN, WRITTEN_BYTES_MIN
+from frontend.transaction.region_waits import RegionWaits
 from storage.cache.column_pages import Row, size_of
 from storage.store import MatchingScan, ProjectedScan, Scan
 
@@ -41,11 +42,12 @@ class Meter:
         read_at_ends: The value of `read` at the end of the last transaction that `transactions` and `read_padding`
             include, and at the end of each later one. `settle` includes those.
         has_budget: Whether the session's role has a budget, which must be checked before each statement.
+        region_waits: None unless the cluster had several regions when the session began.
     """
 
     __slots__ = (
         "_began", "_clock", "_written_before", "has_budget", "read", "read_at_ends", "read_padding", "seconds",
-        "transactions", "written", "written_padding",
+        "region_waits", "transactions", "written", "written_padding",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -55,6 +57,7 @@ class Meter:
         self._written_before = 0  # when the current transaction began
         self._clock: Callable[[], float] | None = None
         self.has_budget = False
+        self.region_waits: RegionWaits | None = None
 
     def start(self, clock: Callable[[], float] = perf_counter) -> None:
         """Start timing work that does not wait. `clock` returns seconds."""

@@ -751,14 +751,12 @@ class PostgresConnection(asyncio.Protocol):
             return False
         # A message always waits if its translation may differ from it.
         readable = not self._mode or (body.isascii() and b"\\" not in body)
-        if readable and not cast(Session, self.session).wants_snapshot(kind, body):
+        session = cast(Session, self.session)
+        if readable and not session.wants_snapshot(kind, body):
             return False
         self._barrier_batch = self.batches
         self._blocked |= AWAITING_BARRIER
-        if self._reads.has_holders:
-            self._reads.barrier(self._on_barrier, cast(Session, self.session).accept_in_flight())
-        else:
-            self._reads.barrier(self._on_barrier)
+        (session.read_barrier or self._reads.barrier)(self._on_barrier)
         return True
 
     def _on_barrier(self, error: SqlError | None) -> None:

@@ -47,8 +47,7 @@ from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
 from frontend.errors import SqlError
-from frontend.evaluation.strong_reads import StrongReads
-from journal.reads.in_flight import Accept
+from frontend.evaluation.strong_reads import BarrierDone, StrongReads
 
 TransactionStatus = Literal["I", "T", "E"]
 """The status in ReadyForQuery: idle, in a transaction block, or in a failed transaction block."""
@@ -212,8 +211,9 @@ class Session(Protocol):
         Execute message. Parse and Describe of a statement read the catalog.
         """
 
-    def accept_in_flight(self) -> Accept | None:
-        """Return the `accept` argument for the read barrier that is about to start (`StrongReads.barrier`)."""
+    @property
+    def read_barrier(self) -> Callable[[BarrierDone], None] | None:
+        """Return the function that the connection must call instead of `StrongReads.barrier`, if any."""
 
     def query(self, sql: str) -> None:
         """Run a simple query of any number of statements and send the replies, except ReadyForQuery."""

@@ -1,7 +1,5 @@
 """Multi-region benchmarks on one machine: two full regions and a witness, with simulated WAN round trips.
 
-    python -m loadtest.regions latency     COMMIT latency in both regions for three settings, versus theory (1.5 min)
-    python -m loadtest.regions reads       strong reads under write load on each read path; finds stale reads (2 min)
     python -m loadtest.regions join        a member with an empty disk joins under load and becomes a voter (minutes)
     python -m loadtest.regions hot         both regions write the same hundred rows (30 s)
     python -m loadtest.regions round-trips what statements cost in each region of a fleet, while both write (2 min)
@@ -15,23 +13,13 @@ import argparse
 import json
 from pathlib import Path
 
-from loadtest.regions import hot, join, latency, reads, round_trips
-from loadtest.regions.measure import ROWS
+from loadtest.regions import hot, join, round_trips
 
 
 def main() -> None:
     """Run a benchmark from the command line."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.regions", description=__doc__.splitlines()[0])
     commands = parser.add_subparsers(dest="command", required=True)
-    command = commands.add_parser("latency", help="COMMIT latency in both regions, compared with theory")
-    command.add_argument("--settings", nargs="+", choices=list(ROWS), default=list(ROWS))
-    command.add_argument("--count", type=int, default=300, help="transactions per measurement")
-    command.set_defaults(run=lambda given: latency.run(given.settings, given.count))
-    command = commands.add_parser("reads", help="strong reads under a write load")
-    command.add_argument("--settings", nargs="+", choices=list(reads.SETTINGS), default=list(reads.SETTINGS))
-    command.add_argument("--count", type=int, default=1000, help="reads per measurement")
-    command.add_argument("--skewed-ms", type=float, default=-100.0, help="clock skew to inject; 0 for none")
-    command.set_defaults(run=lambda given: reads.run(given.settings, given.count, given.skewed_ms))
     command = commands.add_parser("join", help="a member with an empty disk joins under load")
     command.add_argument("--events", type=int, default=2_000_000)
     command.add_argument("--rate", type=int, default=100, help="background load, in transactions per second")
@@ -49,10 +37,9 @@ def main() -> None:
         run=lambda given: join.run(given.events, given.rate, given.before, given.nice, given.directory)
     )
     command = commands.add_parser("hot", help="both regions write the same rows")
-    command.add_argument("--setting", choices=list(ROWS), default="plain")
     command.add_argument("--sessions", type=int, default=8, help="in each region")
     command.add_argument("--seconds", type=float, default=20.0)
-    command.set_defaults(run=lambda given: hot.run(given.setting, given.sessions, given.seconds))
+    command.set_defaults(run=lambda given: hot.run(given.sessions, given.seconds))
     command = commands.add_parser("round-trips", help="latency in each region of a fleet, in round trips")
     command.add_argument("--seconds", type=float, default=7.0, help="for each operation")
     command.add_argument("--wakes", type=int, default=3, help="in each region")

@@ -26,8 +26,6 @@ from loadtest.target import Target, foreign_environment
 HOST = "127.0.0.1"
 WAN = "12ms,62ms,60ms"
 """Round-trip times for n1-n2 (the full regions), n1-n3 and n2-n3, where n3 is the witness."""
-ONE_WAY_MS = 6.0
-"""One-way delay between the two full regions: d in the architecture document's latency table."""
 READY_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 60.0
 _PROGRAM = [sys.executable, "-m", "deploy.cli"]

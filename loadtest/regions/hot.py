@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass, field
 import psycopg
 
 from loadtest.regions.cluster import WAN, Regions
-from loadtest.regions.measure import ROWS, Times, print_table
+from loadtest.regions.measure import Times, print_table
 
 ROWS_HOT = 100
 START = 1000
@@ -75,13 +75,13 @@ def session(cluster: Regions, node: str, seed: int, until: float, outcomes: Outc
                     outcomes.others.append(state)
 
 
-def run(setting: str, sessions: int, seconds: float) -> dict[str, object]:
+def run(sessions: int, seconds: float) -> dict[str, object]:
     """Run the benchmark, print the results and return them.
 
     Raises:
         RuntimeError: A transaction had an unexpected outcome, or the totals are wrong.
     """
-    with Regions(ROWS[setting].settings) as cluster:
+    with Regions() as cluster:
         with cluster.connect("n1") as connection:
             connection.execute("CREATE TABLE hot (id int PRIMARY KEY, n bigint NOT NULL, changes bigint NOT NULL)")
             connection.execute(f"INSERT INTO hot SELECT i, {START}, 0 FROM generate_series(1, {ROWS_HOT}) AS i(i)")
@@ -101,7 +101,7 @@ def run(setting: str, sessions: int, seconds: float) -> dict[str, object]:
         for node in regions:
             with cluster.connect(node) as connection:
                 totals[node] = connection.execute("SELECT sum(n)::bigint, sum(changes)::bigint FROM hot").fetchone()
-    print(f"{ROWS_HOT} hot rows, {sessions} sessions a region, {seconds:g} s, {ROWS[setting].name}, round trips {WAN}")
+    print(f"{ROWS_HOT} hot rows, {sessions} sessions a region, {seconds:g} s, round trips {WAN}")
     times = {node: Times.of(each.seconds or [0.0]) for node, each in regions.items()}
     print_table(
         ("region", "committed", "a second", "p50 ms", "p99 ms", "40001", "abort rate", "deadlocks", "other outcomes"),

@@ -1,4 +1,4 @@
-"""Shared parts of the cluster benchmarks: the settings under comparison, background load, percentiles and tables."""
+"""Shared parts of the cluster benchmarks: background load, percentiles and tables."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from loadtest.postgresql import client
-from loadtest.regions.cluster import ONE_WAY_MS, Regions
+from loadtest.regions.cluster import Regions
 from loadtest.target import Target
 
 ROWS_OF_LOAD = 1000
@@ -21,39 +21,6 @@ TABLES = (
     f"INSERT INTO load SELECT i, 0 FROM generate_series(1, {ROWS_OF_LOAD}) AS i(i)",
 )
 _UPDATE = f"\\set id random(1, {ROWS_OF_LOAD})\nUPDATE load SET n = n + 1 WHERE id = :id;\n"
-
-
-@dataclass(frozen=True)
-class Row:
-    """One row of the latency table in section 4 of the architecture document.
-
-    It has the node settings and the theoretical COMMIT latency in each region, in one-way delays d between the full
-    regions.
-    """
-
-    name: str
-    settings: dict[str, str]
-    leader_delays: int
-    other_delays: int
-
-    def theory_ms(self, node: str) -> float:
-        """Return the theoretical COMMIT latency at `node`, where n1 is the leader."""
-        return ONE_WAY_MS * (self.leader_delays if node == "n1" else self.other_delays)
-
-
-CLOCKS = {"clock_error_us": "500", "closed_ms": "2"}
-"""Nodes on one machine share a clock, so an error bound of half a millisecond is generous."""
-
-ROWS = {
-    "plain": Row("plain Raft", {}, 2, 4),
-    "fast": Row("fast commit, lead 0", {"fast_commit": "true"}, 2, 2),
-    "clock": Row(
-        "fast commit, lead 2d, clock",
-        {"fast_commit": "true", "commit_lead_ms": f"{2 * ONE_WAY_MS:g}", **CLOCKS},
-        2,
-        3,
-    ),
-}
 
 
 @dataclass(frozen=True)

@@ -29,6 +29,7 @@ SCHEMA = """
     CREATE INDEX ON t USING hnsw (v vector_l2_ops);
     INSERT INTO t SELECT i, i, i, ARRAY[i], ARRAY[i] FROM generate_series(1, 2000) i;
     CREATE TABLE child (id int REFERENCES t, late int REFERENCES t INITIALLY DEFERRED);
+    INSERT INTO child VALUES (1);
     CREATE TABLE counter (id int PRIMARY KEY, n int);
     INSERT INTO counter VALUES (1, 0), (2, 0);
     CREATE SEQUENCE s;
@@ -177,6 +178,23 @@ def test_snapshot_has_the_commit_in_flight_and_no_later_one(regions: Regions, ho
         found = value(near, query)
         near.execute("COMMIT")
         assert found == n
+
+
+def test_only_a_read_of_the_written_row_waits_and_the_wait_is_reported(regions: Regions) -> None:
+    def waits_ms(n: int) -> dict[str, float]:
+        sql = f"EXPLAIN (ANALYZE, FORMAT JSON) SELECT k FROM t WHERE id = {n}"
+        return dict(value(regions.near, sql)[0]["Region Waits"])
+
+    regions.near.execute("SET pg_stat_statements.track = top")
+    cause = "commit_in_flight" if regions.waits_by_key else "read_barrier"
+    while True:  # A slow machine may miss the time in which the commit is in flight.
+        n = regions.insert()
+        assert not regions.waits_by_key or waits_ms(1)[cause] == 0
+        if (waited_ms := waits_ms(n)[cause]) > 1:
+            break
+    assert value(regions.near, f"SELECT sum({cause}_ms) FROM sys.statements") > waited_ms - 0.01
+    assert value(regions.far, "EXPLAIN (ANALYZE, FORMAT JSON) TABLE child FOR SHARE")[0]["Region Waits"]["lock"] > 0
+    assert regions.near.execute("EXPLAIN ANALYZE SELECT 1").fetchall()[-1][0].startswith("Region Waits: read_barrier=")
 
 
 def test_waiting_for_a_commit_does_not_hide_a_conflict_with_it(regions: Regions) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from loadtest.regions.measure import ROWS, Times, print_table
+from loadtest.regions.measure import Times, print_table
 from tests.loadtest.test_side_by_side import run
 
 pytestmark = pytest.mark.xdist_group("side_by_side")
@@ -24,24 +24,6 @@ def test_percentiles(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out.splitlines() == ["name    n", "a       1.00", "longer  2"]
 
 
-def test_theoretical_latencies_match_the_architecture_document() -> None:
-    assert {name: (row.theory_ms("n1"), row.theory_ms("n2")) for name, row in ROWS.items()} == {
-        "plain": (12, 24),
-        "fast": (12, 12),
-        "clock": (12, 18),
-    }
-
-
-@pytest.mark.release
-def test_latency(tmp_path: Path) -> None:
-    file = tmp_path / "cells"
-    output = run("loadtest.regions", "latency", "--settings", "plain", "--count", "10", "--json", str(file))
-    assert "leader's" in output
-    leader, other = json.loads(file.read_text())
-    assert leader["commit"]["p50_ms"] >= leader["theory_ms"] == 12
-    assert other["commit"]["p50_ms"] >= other["theory_ms"] == 24
-
-
 @pytest.mark.release
 def test_hot(tmp_path: Path) -> None:
     file = tmp_path / "figures"
@@ -50,10 +32,8 @@ def test_hot(tmp_path: Path) -> None:
 
 
 @pytest.mark.release
-def test_reads() -> None:
-    output = run("loadtest.regions", "reads", "--settings", "plain by clock", "clock", "--count", "300")
-    assert "n2 set -100ms off" in output
-    assert "n2 started -100ms off" in output
+def test_round_trips() -> None:
+    assert "p99" in run("loadtest.regions", "round-trips", "--seconds", "1", "--wakes", "1")
 
 
 @pytest.mark.release

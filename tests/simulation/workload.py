@@ -103,7 +103,7 @@ class Client:
         while self._going():
             await asyncio.sleep(self._chance.expovariate(1.0) * self._pause_seconds)
             await self._audit()
-            if self._reads.has_holders:
+            if self._replica.reads.has_holders:
                 await self._read_by_key()
 
     async def flood(self, count: int) -> None:

@@ -35,6 +35,7 @@ from deploy.server.backup.status_file import BackupRecord, read_record
 from deploy.server.certificates import certificate_expiry_times
 from frontend.session.state.client import clients_of
 from frontend.transaction.dpu import Dpus
+from frontend.transaction.region_waits import CAUSES
 from frontend.wire.codec.messages import errors_sent
 from journal.histogram import Histogram
 from journal.system import resident_bytes
@@ -212,7 +213,7 @@ def _backup(value: Callable[[BackupRecord], float]) -> Callable[[Node], float | 
     return read
 
 
-def _served(value: Callable[[Services], float]) -> Callable[[Node], float | None]:
+def _served(value: Callable[[Services], float | Labelled]) -> Callable[[Node], float | Labelled | None]:
     """Build a metric callback that reads the gateway, and returns None on a node that runs no SQL."""
     return lambda node: None if node.services is None else value(node.services)
 
@@ -459,6 +460,14 @@ METRICS: tuple[Metric, ...] = (
         "boreal_cross_region_lock_round_trips",
         "Number of times a transaction has asked the cluster's lock manager in another region, and awaited the answer.",
         _served(lambda services: services.cluster_manager.leases.round_trips_count),
+        combine=add,
+    ),
+    counter(
+        "boreal_region_wait_seconds",
+        "Time for which statements have waited because the cluster has other regions, by cause: `read_barrier`, "
+        "`commit_in_flight` or `lock`. COMMIT is not included.",
+        _served(lambda services: dict(zip(CAUSES, services.region_wait_seconds, strict=True))),
+        labels=("cause",),
         combine=add,
     ),
     counter(

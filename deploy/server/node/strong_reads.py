@@ -64,11 +64,6 @@ class ReplicaReads:
         """Check whether a strong read must call `barrier` first, because this node may lack commits. Hot path."""
         return not self._reads.is_current
 
-    @property
-    def has_holders(self) -> bool:
-        """Check whether members in other regions hold read leases."""
-        return self._reads.has_holders
-
     def barrier(self, done: BarrierDone, accept: Accept | None = None) -> None:
         """Call `done` with None once this node has every commit acknowledged before this call, or else with 57P03."""
         self._reads.barrier(partial(_deliver, done), accept=accept)
@@ -86,11 +81,6 @@ class RemoteReads:
     def waits(self) -> bool:
         """Return True: only a member knows what has been committed."""
         return True
-
-    @property
-    def has_holders(self) -> bool:
-        """Check whether members in other regions hold read leases."""
-        return self._client.status.has_holders
 
     def barrier(self, done: BarrierDone, accept: Accept | None = None) -> None:
         """Call `done` with None once this node has every commit acknowledged before this call, or else with 57P03."""

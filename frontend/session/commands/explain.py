@@ -31,6 +31,8 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.planner.cost import Estimates
 from frontend.transaction import dpu
+from frontend.transaction.lock_requests import confirm_locks
+from frontend.transaction.region_waits import CAUSES
 from frontend.types import oids
 from storage.mvcc.logical_sizes import finish
 from storage.waiting import own_waits_count
@@ -119,6 +121,10 @@ def _explain(
             document["Execution Time"] = round(execution * 1000, 3)
             if client.view.store.is_remote:
                 document["Storage Round Trips"] = waits[0]
+            if client.meter.region_waits is not None and not client.services.options.profile.is_strict:
+                confirm_locks(client.block.current())
+                seconds = zip(CAUSES, client.meter.region_waits.current, strict=True)
+                document["Region Waits"] = {cause: round(each * 1000, 3) for cause, each in seconds}
     if options.verbose and (options.analyze or options.costs):
         work = used if options.analyze else _estimate_work(client, by_rows, used[0])
         document[dpu.ESTIMATE_KEY] = dpu.estimate(*work, is_multi_region=client.services.usage.is_multi_region())

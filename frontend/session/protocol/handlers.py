@@ -74,7 +74,6 @@ if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
     from frontend.services.node_state import Services
     from frontend.wire.session_contract import Connection
-    from journal.reads.in_flight import Accept
 
 BATCHES_MAX = 1000
 
@@ -102,7 +101,7 @@ class Session(Client):
     the place of its initial settings.
     """
 
-    __slots__ = ("_batches", "_prepared", "_reported", "_reported_version", "reads")
+    __slots__ = ("_batches", "_prepared", "_reported", "_reported_version", "read_barrier", "reads")
 
     timer: StatementTimer | None
 
@@ -115,6 +114,7 @@ class Session(Client):
     ) -> None:
         super().__init__(connection, services, login)
         self.reads = services.backend.reads
+        self.read_barrier = None if self.meter.region_waits is None else self.block.read_barrier
         self._batches: BoundedCache[bytes, PreparedBatch] = BoundedCache(BATCHES_MAX)
         self._prepared = self.statements.by_name
         settings = self.settings
@@ -217,10 +217,6 @@ class Session(Client):
             if batch is not None and batch.node is None and self._prepared.get(batch.prepared.name) is batch.prepared:
                 return True
         return wants_snapshot(self, kind, body)
-
-    def accept_in_flight(self) -> Accept | None:
-        """Return the `accept` argument for the read barrier that is about to start."""
-        return self.block.accept_in_flight()
 
     # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -110,11 +110,17 @@ class ReplayingSession(Session):
 
     runner_class = ReplayingRunner
 
-    def __init__(self, connection: Connection, services: Services, login: LoggedIn) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        services: Services,
+        login: LoggedIn,
+        restore: Callable[[Session], None] | None = None,
+    ) -> None:
         self._log: list[tuple[str | _Execution, list[bytes]]] = []  # empty if the block cannot be replayed
         self._log_bytes = self._log_settings = self._replays_count = 0
         self._bound: tuple[str, _Execution, int] | None = None  # the last portal, and the size of its parameters
-        super().__init__(connection, services, login)
+        super().__init__(connection, services, login, restore)
         connection.observe_output(self._log_output)
         self.replies.takes_over = self._replay_after_commit
 

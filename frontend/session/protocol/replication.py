@@ -61,9 +61,7 @@ class ReplicationSession(Session):
         if services.backend.stream is None:
             raise SqlError("0A000", "change streaming is not available on this node", severity="FATAL")
         super().__init__(connection, services, login)
-
-    def accept_in_flight(self) -> None:
-        """Make read barriers wait for all commits, because replication commands read the journal itself."""
+        self.read_barrier = None  # Replication commands read the journal itself, so no commit may stay in flight.
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether this node must catch up with the latest commits before handling a message.

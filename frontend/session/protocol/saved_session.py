@@ -10,6 +10,7 @@ import msgspec
 
 from frontend.access.memberships import LoggedIn
 from frontend.session.protocol.handlers import Session
+from frontend.session.protocol.startup import session_class
 from frontend.session.state.prepared import PreparedStatement
 from frontend.sql.parser import ast
 from frontend.wire.codec.messages import admin_shutdown
@@ -52,7 +53,7 @@ class SavedSession(msgspec.Struct, frozen=True):
 def save_session(connection: Connection) -> SavedSession | None:
     """Return the state of a session that is between messages, or None if it depends on this node or is too large."""
     session = connection.session
-    if type(session) is not Session or _is_bound(session):
+    if not isinstance(session, Session) or connection.startup.replication or _is_bound(session):
         return None
     # A session that an administrator is locking out must remain visible to pg_terminate_backend.
     if not _may_continue(session.services, session.login) or connection.startup.is_revoked():
@@ -103,7 +104,7 @@ async def session_factory(services: Services, saved: SavedSession) -> Callable[[
         session.statements.by_name.update(statements)
         session.limits.watch()
 
-    return lambda connection: Session(connection, services, saved.login, restore)
+    return lambda connection: session_class(services)(connection, services, saved.login, restore)
 
 
 def _is_bound(session: Session) -> bool:

@@ -18,6 +18,13 @@ if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
 
 
+def session_class(services: Services) -> type[Session]:
+    """Return the class of this node's ordinary sessions."""
+    return (
+        ReplayingSession if services.backend.is_multi_region() and not services.options.profile.is_strict else Session
+    )
+
+
 def open_session(services: Services, connection: Connection) -> session_contract.Session:
     """Check and audit the login, and return the session for an authenticated connection.
 
@@ -36,8 +43,7 @@ def open_session(services: Services, connection: Connection) -> session_contract
         raise
     if services.sessions.draining:
         raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
-    may_replay = services.backend.is_multi_region() and not services.options.profile.is_strict
-    opened = ReplicationSession if startup.replication else ReplayingSession if may_replay else Session
+    opened = ReplicationSession if startup.replication else session_class(services)
     if not identity.has_regional_limit(services, login):
         note_login(startup)
         return opened(connection, services, login)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import logging
 import math
+from operator import add
 from time import perf_counter
 from typing import TYPE_CHECKING
 
@@ -131,11 +132,36 @@ class StatementTimer:
         logger.info(form, facts, extra={"facts": facts})
 
 
+class RegionTimer(StatementTimer):
+    """The timer of a session that also waits for other regions."""
+
+    __slots__ = ()
+
+    def forget(self) -> None:
+        """Discard the timing and the waits of a statement that has failed."""
+        super().forget()
+        self._take_waits()
+
+    def _count(self, timings: StatementTimings) -> None:
+        super()._count(timings)
+        timings.region_seconds = tuple(map(add, timings.region_seconds, self._take_waits()))
+
+    def _take_waits(self) -> list[float]:
+        waits = self._meter.region_waits
+        assert waits is not None
+        taken, waits.unreported = waits.unreported, [0.0] * len(waits.unreported)
+        return taken
+
+
 def timer_for(client: Client) -> StatementTimer | None:
     """Return a timer for the session's settings, or None if they enable neither logging nor tracking."""
     milliseconds_min = client.settings.amount(LOG_MIN_DURATION_STATEMENT)
     # What a rollback-only session tries is not part of the workload.
     is_counted = client.settings.get(TRACK_STATEMENTS) != "none" and not client.block.modes.is_rollback_only
-    return (
-        StatementTimer(client, milliseconds_min, is_counted=is_counted) if is_counted or milliseconds_min >= 0 else None
+    if not is_counted and milliseconds_min < 0:
+        return None
+    timer = (RegionTimer if client.meter.region_waits else StatementTimer)(
+        client, milliseconds_min, is_counted=is_counted
     )
+    timer.forget()
+    return timer

@@ -36,6 +36,7 @@ from frontend.session.state.transaction_block import TransactionBlock
 from frontend.settings.settings import Settings
 from frontend.sql.executor.temporary_files import TemporaryFiles
 from frontend.transaction.meter import Meter
+from frontend.transaction.region_waits import RegionWaits
 from frontend.transaction.remote_locks import Requester
 
 if TYPE_CHECKING:
@@ -73,6 +74,8 @@ class Client:
         self.workers = services.workers
         self.settings = Settings()
         self.meter = Meter()
+        if services.backend.is_multi_region():
+            self.meter.region_waits = RegionWaits(services.region_wait_seconds, lambda: connection.batches)
         self.tasks = TaskRunner(connection, self.meter)
         requester = Requester(connection.startup.process_id, login.database, self.tasks)
         self.block = TransactionBlock(self, services, self.settings, self.meter, requester)

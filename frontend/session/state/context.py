@@ -170,7 +170,7 @@ class SessionContext:
             errors.append(error)
             pending.finish()
 
-        reads.barrier(done, self.block.accept_in_flight() if by_key and reads.has_holders else None)
+        self.block.read_barrier(done, by_key=by_key)
         waiting.wait(pending)
         if errors[0] is not None:
             raise errors[0]

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
+from frontend.evaluation.strong_reads import BarrierDone
 from frontend.session.state.block_state import ENDED, FAILED, IDLE, IMPLICIT, TRANSITIONS, Event
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.commit import SessionCommit
@@ -40,11 +41,12 @@ from frontend.transaction.guarded_store import GuardedStore
 from frontend.transaction.lock_requests import checks_for_locks
 from frontend.transaction.locks import LockTable, MustRetry
 from frontend.transaction.meter import Meter
+from frontend.transaction.region_waits import COMMIT_IN_FLIGHT, READ_BARRIER
 from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects, own_versions
 from frontend.transaction.transaction import Transaction
 from journal.event import Verdict
-from journal.reads.in_flight import Accept, Entry
+from journal.reads.in_flight import Entry
 from storage import waiting
 from storage.catalog.objects import Index
 from storage.optimizations import ENABLED
@@ -265,14 +267,17 @@ class TransactionBlock:
 
     # ── commits in flight ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def accept_in_flight(self) -> Accept | None:
-        """Prepare for a read barrier that may leave commits in flight, or return None if a snapshot is still in use."""
-        is_inside = self.statement.is_nested or self.statement.compounds or self.session.portals.oldest_snapshot
-        if is_inside or not (self.takes_snapshot and ENABLED.waits_by_key):
-            return None
-        if self.guard is not None:
-            self.guard.last = None
-        return self._accept
+    def read_barrier(self, done: BarrierDone, *, by_key: bool = True) -> None:
+        """Start a read barrier. With `by_key`, it may leave commits in flight, unless a snapshot is still in use."""
+        accept = None
+        if (waits := self.meter.region_waits) is not None:
+            done = waits.timed(READ_BARRIER, done)
+            is_inside = self.statement.is_nested or self.statement.compounds or self.session.portals.oldest_snapshot
+            if by_key and ENABLED.waits_by_key and self.takes_snapshot and not is_inside:
+                accept = self._accept
+                if self.guard is not None:
+                    self.guard.last = None
+        self._services.backend.reads.barrier(done, accept)
 
     def _accept(self, last: Entry) -> None:
         if self.guard is None:
@@ -295,6 +300,8 @@ class TransactionBlock:
     def wait_for_commit(self, pending: waiting.Pending) -> None:
         """Wait for a commit in flight, on behalf of `guard`."""
         self.session.context.routines.abandon_attempt()
+        assert self.meter.region_waits is not None
+        pending.callbacks.append(self.meter.region_waits.timed(COMMIT_IN_FLIGHT, lambda: None))
         waiting.wait(pending)
 
     def note_read_at(self, snapshot: int) -> None:

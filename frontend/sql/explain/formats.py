@@ -109,6 +109,8 @@ def render(document: dict[str, Any], options: Options) -> list[str]:
     lines += [f"{key}: {document[key]:.3f} ms" for key in ("Planning Time", "Execution Time") if key in document]
     if "Storage Round Trips" in document:
         lines.append(f"Storage Round Trips: {document['Storage Round Trips']}")
+    if waits := document.get("Region Waits"):
+        lines.append("Region Waits: " + ", ".join([f"{cause}={each:.3f} ms" for cause, each in waits.items()]))
     if dpu.ESTIMATE_KEY in document:
         lines += dpu.estimate_lines(document[dpu.ESTIMATE_KEY])
     return lines

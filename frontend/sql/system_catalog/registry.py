@@ -447,6 +447,9 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("read_dpu", 701),
         ("write_dpu", 701),
         ("total_dpu", 701),
+        ("read_barrier_ms", 701),
+        ("commit_in_flight_ms", 701),
+        ("cross_region_lock_ms", 701),
     ),
 }
 

@@ -61,11 +61,13 @@ def _statements(context: Context) -> Iterator[Row]:
     """The main columns of pg_stat_statements, for the roles whose sessions the current role may see.
 
     This relation needs no extension, and no role can put a view of its own in its place. Tools should read it.
+    The last three columns are the [waits for other regions](../concepts/regions.md#finding-waits).
     """
     for each in context.system.statements():
         if sees_session_of(context, each.role):
             times, sizes = (each.total_ms, each.mean_ms), (each.bytes_read, each.bytes_written)
-            yield (each.role, each.database, each.text, each.calls, *times, *sizes, *each.dpus[1:3], sum(each.dpus))
+            dpus = *each.dpus[1:3], sum(each.dpus)
+            yield (each.role, each.database, each.text, each.calls, *times, *sizes, *dpus, *each.region_waits_ms)
 
 
 @rows_of("sys", "storage", from_catalog=False)

@@ -728,7 +728,6 @@ class LaggingReads:
     """
 
     path = "index"
-    has_holders = False
 
     def __init__(self, past: FakeAsOfContext, reached: int, error: SqlError | None = None) -> None:
         self.waits = True

@@ -38,7 +38,6 @@ class Barriers:
     """A StrongReads stub whose barriers are completed by the test."""
 
     path = "index"
-    has_holders = False
 
     def __init__(self) -> None:
         self.waits = True

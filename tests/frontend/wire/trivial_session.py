@@ -206,8 +206,7 @@ class TrivialSession:
         self.portals.pop(name, None)
         self.connection.send(messages.CLOSE_COMPLETE)
 
-    def accept_in_flight(self) -> None:
-        """Wait for all commits."""
+    read_barrier = None
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         return True

@@ -1,0 +1,50 @@
+"""The time for which a session of a multi-region cluster waits before COMMIT because there are other regions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import perf_counter
+from typing import ParamSpec
+
+Arguments = ParamSpec("Arguments")
+
+CAUSES = ("read_barrier", "commit_in_flight", "lock")
+READ_BARRIER, COMMIT_IN_FLIGHT, LOCK = range(len(CAUSES))
+
+
+class RegionWaits:
+    """The waits of one session. Each list has the seconds for each of the `CAUSES`.
+
+    Args:
+        of_node: The totals of all sessions.
+        input_number: Returns a number that changes whenever the client sends something.
+
+    Attributes:
+        unreported: The waits that the statement statistics have not taken yet.
+    """
+
+    def __init__(self, of_node: list[float], input_number: Callable[[], int]) -> None:
+        self._of_node = of_node
+        self._input_number = input_number
+        self._current = -1, [0.0] * len(CAUSES)
+        self._ended_at = 0.0
+        self.unreported = [0.0] * len(CAUSES)
+
+    @property
+    def current(self) -> list[float]:
+        """Return the waits since the client's last input, which include the earlier attempts of its statement."""
+        if self._current[0] != (number := self._input_number()):
+            self._current = number, [0.0] * len(CAUSES)
+        return self._current[1]
+
+    def timed(self, cause: int, done: Callable[Arguments, object]) -> Callable[Arguments, None]:
+        """Begin a wait, and return the function that ends it and calls `done`. Overlapping waits count once."""
+        began = perf_counter()
+
+        def end(*arguments: Arguments.args, **options: Arguments.kwargs) -> None:
+            since, self._ended_at = max(began, self._ended_at), perf_counter()
+            for seconds in (self._of_node, self.current, self.unreported):
+                seconds[cause] += self._ended_at - since
+            done(*arguments, **options)
+
+        return end
