@@ -51,6 +51,7 @@ def test_skewed_clock_is_distrusted_and_does_not_advance_closed_timestamp(seed: 
             await cluster.wait_for(
                 lambda: all(is_trusted(node) for node in cluster.nodes), 10.0, "not all trust their clocks"
             )
+            await cluster.wait_for(lambda: all(map(closed_us, cluster.nodes)), 10.0, "no closed timestamp")
             leader = cluster.leader
             assert leader is not None
             followers = [node for node in cluster.nodes if node is not leader]
