@@ -24,6 +24,8 @@ from storage.store import NEWEST, MatchingScan, ProjectedScan, SampledScan, Scan
 class GuardOwner(Protocol):
     """The session's transaction block."""
 
+    @property
+    def checks_ranges(self) -> bool: ...
     def wait_for_commit(self, pending: waiting.Pending) -> None: ...
     def note_read_at(self, snapshot: int) -> None: ...
 
@@ -136,7 +138,7 @@ class GuardedStore:
         else:
             middle = writes[0][0]
             free, rest = (low, middle), (middle, high)
-        if not low < middle < high:
+        if self._owner.checks_ranges or not low < middle < high:
             return _SplitScan(None, lambda: self._scan_after_wait(low, high, snapshot, reverse))
         first = self.inner.scan(*free, self._advanced(snapshot), reverse=reverse)
         return _SplitScan(first, lambda: self._scan_after_wait(*rest, snapshot, reverse))

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from journal.event import Block, EntryKind, Outcome, Proposal, Verdict, decode_entry
+from journal.event import Block, EntryKind, LockStrength, Outcome, Proposal, Verdict, decode_entry
 from journal.histogram import Histogram
 from journal.reads.barriers import ReadBarriers
 from journal.reads.closed_timestamp import ClosedTimestamp
@@ -137,7 +137,9 @@ class Reads:
             proposals = self._proposals(term, each)
             if any(one.catalog_changes or one.fragments or self.affects_all(one) for one in proposals):
                 self._awaited.append((term, each))
-            in_flight.add(each, [write[0] for one in proposals for write in one.writes])
+            # A later writer would conflict with these locks. Those of foreign keys would delay too many readers.
+            locked = [key for one in proposals for key, strength in one.locks if strength != LockStrength.KEY_SHARE]
+            in_flight.add(each, [write[0] for one in proposals for write in one.writes] + locked)
         while self._awaited and self._awaited[0] <= (term, applier.index):
             self._awaited.popleft()
         if self._awaited and self._awaited[0] <= (term, index):

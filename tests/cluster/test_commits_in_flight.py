@@ -197,6 +197,22 @@ def test_only_a_read_of_the_written_row_waits_and_the_wait_is_reported(regions: 
     assert regions.near.execute("EXPLAIN ANALYZE SELECT 1").fetchall()[-1][0].startswith("Region Waits: read_barrier=")
 
 
+@pytest.mark.parametrize(
+    ("far_sql", "level", "near_sql"),
+    [
+        ("INSERT INTO child VALUES (9)", LEVELS[0], "SELECT FROM t WHERE id = 9 FOR UPDATE"),
+        *[("SELECT FROM t WHERE id = 8 FOR UPDATE", each, "UPDATE t SET v = NULL WHERE id = 8") for each in LEVELS],
+        ("UPDATE t SET v = NULL WHERE id = 1999", "SERIALIZABLE", "INSERT INTO child SELECT min(id) FROM t"),
+        ("UPDATE t SET v = NULL WHERE id = 1999", LEVELS[0], "SELECT id || repeat('x', 20000) FROM t FOR UPDATE"),
+    ],
+)
+def test_no_conflict_with_an_earlier_transaction(regions: Regions, far_sql: str, level: str, near_sql: str) -> None:
+    regions.far.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {far_sql}; COMMIT")
+    with regions.near.transaction():
+        regions.near.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
+        regions.near.execute(near_sql)
+
+
 def test_waiting_for_a_commit_does_not_hide_a_conflict_with_it(regions: Regions) -> None:
     near, far, expected = regions.near, regions.far, 0
     near.execute("BEGIN; UPDATE counter SET n = n + 1 WHERE id = 1")

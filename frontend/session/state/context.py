@@ -41,6 +41,7 @@ from frontend.sql.system_catalog.text_search import configuration_setting
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.schema_checks import DEPENDENCIES_MAX, check_id, name_checks
 from frontend.wire.codec import messages
+from journal.reads.in_flight import Entry
 from storage import waiting
 from storage.catalog.objects import Role
 
@@ -164,16 +165,18 @@ class SessionContext:
             return
         if not waiting.can_wait():
             raise MustRetry
-        pending, errors = waiting.Pending(), []
+        pending, errors, in_flight = waiting.Pending(), [], list[Entry]()
 
         def done(error: SqlError | None) -> None:
             errors.append(error)
             pending.finish()
 
-        self.block.read_barrier(done, by_key=by_key)
+        self.block.read_barrier(done, by_key=by_key, deferred=in_flight)
         waiting.wait(pending)
         if errors[0] is not None:
             raise errors[0]
+        if in_flight:
+            self.block.include(in_flight[0])
         connection.fresh_until = connection.loop.time() + SHARED_SECONDS
 
     # ── identity ───────────────────────────────────────────────────────────────────────────────────────────────────

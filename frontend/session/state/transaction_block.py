@@ -46,7 +46,7 @@ from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects, own_versions
 from frontend.transaction.transaction import Transaction
 from journal.event import Verdict
-from journal.reads.in_flight import Entry
+from journal.reads.in_flight import Accept, Entry
 from storage import waiting
 from storage.catalog.objects import Index
 from storage.optimizations import ENABLED
@@ -267,19 +267,24 @@ class TransactionBlock:
 
     # ── commits in flight ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def read_barrier(self, done: BarrierDone, *, by_key: bool = True) -> None:
-        """Start a read barrier. With `by_key`, it may leave commits in flight, unless a snapshot is still in use."""
-        accept = None
+    def read_barrier(self, done: BarrierDone, *, by_key: bool = True, deferred: list[Entry] | None = None) -> None:
+        """Start a read barrier. With `by_key`, it may leave commits in flight, unless a snapshot is still in use.
+
+        Args:
+            deferred: Collects the argument for `include`, for a caller that may give up before the barrier completes.
+        """
+        accept: Accept | None = None
         if (waits := self.meter.region_waits) is not None:
             done = waits.timed(READ_BARRIER, done)
             is_inside = self.statement.is_nested or self.statement.compounds or self.session.portals.oldest_snapshot
             if by_key and ENABLED.waits_by_key and self.takes_snapshot and not is_inside:
-                accept = self._accept
+                accept = self.include if deferred is None else deferred.append
                 if self.guard is not None:
                     self.guard.last = None
         self._services.backend.reads.barrier(done, accept)
 
-    def _accept(self, last: Entry) -> None:
+    def include(self, last: Entry) -> None:
+        """Make the following snapshots include the commits in flight up to `last`."""
         if self.guard is None:
             self.guard = GuardedStore(self._reader.store, self)
             self.read_from(self.guard.inner)
@@ -296,6 +301,11 @@ class TransactionBlock:
         if self.guard is None or (self.transaction is not None and self.transaction.store is not self.guard):
             return snapshot
         return self.guard.settled(snapshot or (self.transaction or self._view).snapshot)
+
+    @property
+    def checks_ranges(self) -> bool:
+        """Check whether COMMIT validates the whole range of each scan, however little of it was read."""
+        return self.modes.serializable
 
     def wait_for_commit(self, pending: waiting.Pending) -> None:
         """Wait for a commit in flight, on behalf of `guard`."""
@@ -436,6 +446,8 @@ class TransactionBlock:
             return  # A forked worker knows of no later commit, and leaves this to the node.
         table.confirm(transaction)
         snapshot = transaction.snapshot
+        if transaction.takes_locks and self.settle(snapshot) > snapshot:
+            raise MustRetry  # The rows that it has yet to lock would conflict with the commits in flight.
         if transaction.takes_locks and snapshot != self._view.snapshot:
             checks = checks_for_locks(transaction, start)
             if checks and self._services.backend.journal.predict_conflict(0, snapshot, {}, checks, (), {}) is not None:
