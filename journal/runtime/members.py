@@ -39,7 +39,10 @@ def timing_of(settings: ReplicaSettings, extension: float = 0.0, promised: float
     """Return the heartbeat and election timing. A single voter can only elect itself, so its timeouts are minimal."""
     if is_alone:
         return Timing(0.001, 0.004, 0.005)
-    low, high = settings.election_seconds_min + extension, settings.election_seconds_max + extension
+    low = settings.election_seconds_min + extension
+    high = max(
+        settings.election_seconds_max, (settings.election_seconds_min + settings.election_seconds_max) / 2 + extension
+    )
     return Timing(settings.heartbeat_seconds, low, high, extension, promised)
 
 
@@ -103,7 +106,7 @@ class Members:
         return reason or ("another membership change is in progress" if self._change is not None else "")
 
     def change(self, change: Change, member: Member, callback: Callback) -> None:
-        """Add a learner, promote a learner that has caught up, or remove a member.
+        """Add a learner, promote a learner that has caught up, demote a voter, or remove a member.
 
         Only the leader can do this, one change at a time. `callback` receives COMMITTED once the new configuration is
         committed, NOT_LEADER with a reason if nothing was changed, or UNKNOWN if the leadership was lost in the

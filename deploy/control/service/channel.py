@@ -19,10 +19,14 @@ from deploy.server.config import Config
 from deploy.server.confinement import Confinement
 from frontend.offload.channel import PICKLE, Codec
 from frontend.wire.handover import Client as Client
+from frontend.wire.handover import Move as Move
+from journal.configuration import MEMBERS_MAX
 from journal.settings import AppliedBy
 
 BUSY_SHARES = (0.3, 0.7)
 """A gateway retires if the serving ones are less busy than the first on average, and one is added above the second."""
+MOVES_MAX = 16
+"""How many sessions of one process may be looking for a node at a time."""
 Demand = Literal["starting", "active", "ending", "none"]
 Time = Annotated[float, msgspec.Meta(ge=0)]  # which excludes NaN
 Label = Annotated[str, msgspec.Meta(max_length=200)]
@@ -80,6 +84,17 @@ class Sleep(msgspec.Struct, frozen=True):
     sleep_at: float
 
 
+class Leave(msgspec.Struct, frozen=True):
+    """Stop as at the end of file, but move the sessions to the node's successor or to other nodes."""
+
+
+class Shed(msgspec.Struct, frozen=True):
+    """Move up to `count` sessions, active ones first. `target` is that of `Move`."""
+
+    count: int
+    target: int = 0
+
+
 class Forked(msgspec.Struct, frozen=True):
     """The first message of a process."""
 
@@ -96,7 +111,7 @@ class StorageState(msgspec.Struct, frozen=True):
 
 
 class NodeLoad(msgspec.Struct, omit_defaults=True):
-    """What the fleet scales a cluster by. Only members report the last three fields.
+    """What the fleet scales a cluster and routes its clients by. Only members report the last four fields.
 
     Attributes:
         busy: The share of its time, from 0 to 1, in which the node has run or waited for a core.
@@ -105,6 +120,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         size_bytes: The approximate size of all tables and indexes.
         uses_columns: It has recently run an analytic query on columns.
         storage: The storage nodes in the range map, by name.
+        voters: The names of the voting members, according to its log.
     """
 
     busy: float = 0.0
@@ -114,6 +130,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     size_bytes: int = 0
     uses_columns: bool = False
     storage: dict[str, StorageState] = {}
+    voters: Annotated[frozenset[Label], msgspec.Meta(max_length=MEMBERS_MAX)] = frozenset()
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -183,13 +200,17 @@ class Locked(msgspec.Struct, frozen=True):
 
 
 class Stopped(msgspec.Struct, frozen=True):
-    """The cluster has stopped cleanly. It must be woken at the Unix time `wake_at`, unless that is None."""
+    """The cluster has stopped cleanly. It must be woken at the Unix time `wake_at`, unless that is None.
+
+    If it `is_forwarding`, its process stays for the clients of moved sessions, but no longer uses the node's files.
+    """
 
     wake_at: Time | None
+    is_forwarding: bool = False
 
 
 Message = (
-    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep
+    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Leave | Shed | Move
     | Forked | Status | Activity | Stopping | Locked | Stopped
     | StreamOrders | Grant | StreamReport | GrantWanted
 )  # fmt: skip

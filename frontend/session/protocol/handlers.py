@@ -74,7 +74,6 @@ if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
     from frontend.services.node_state import Services
     from frontend.wire.session_contract import Connection
-    from journal.reads.in_flight import Accept
 
 BATCHES_MAX = 1000
 
@@ -98,16 +97,24 @@ _WAITS = LockConflict, MustWait, WouldBlock
 class Session(Client):
     """A SQL session, which handles the PostgreSQL protocol messages of one authenticated connection.
 
-    It implements `frontend.wire.session_contract.Session`.
+    It implements `frontend.wire.session_contract.Session`. If the session comes from another node, `restore` takes
+    the place of its initial settings.
     """
 
-    __slots__ = ("_batches", "_prepared", "_reported", "_reported_version", "reads")
+    __slots__ = ("_batches", "_prepared", "_reported", "_reported_version", "read_barrier", "reads")
 
     timer: StatementTimer | None
 
-    def __init__(self, connection: Connection, services: Services, login: LoggedIn) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        services: Services,
+        login: LoggedIn,
+        restore: Callable[[Session], None] | None = None,
+    ) -> None:
         super().__init__(connection, services, login)
         self.reads = services.backend.reads
+        self.read_barrier = None if self.meter.region_waits is None else self.block.read_barrier
         self._batches: BoundedCache[bytes, PreparedBatch] = BoundedCache(BATCHES_MAX)
         self._prepared = self.statements.by_name
         settings = self.settings
@@ -121,7 +128,10 @@ class Session(Client):
         identity.show_identity(self.context)
         self.context.system = SessionInformation(self)
         self.context.routines = SessionRoutines(self, dispatch.run)
-        initial_settings.apply(self.context, connection.startup)
+        if restore is None:
+            initial_settings.apply(self.context, connection.startup)
+        else:
+            restore(self)
         if services.options.profile.is_strict:
             strict.restrict(self)
         self.block.modes.load_defaults()
@@ -207,10 +217,6 @@ class Session(Client):
             if batch is not None and batch.node is None and self._prepared.get(batch.prepared.name) is batch.prepared:
                 return True
         return wants_snapshot(self, kind, body)
-
-    def accept_in_flight(self) -> Accept | None:
-        """Return the `accept` argument for the read barrier that is about to start."""
-        return self.block.accept_in_flight()
 
     # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
+from frontend.evaluation.strong_reads import BarrierDone
 from frontend.session.state.block_state import ENDED, FAILED, IDLE, IMPLICIT, TRANSITIONS, Event
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.commit import SessionCommit
@@ -40,6 +41,7 @@ from frontend.transaction.guarded_store import GuardedStore
 from frontend.transaction.lock_requests import checks_for_locks
 from frontend.transaction.locks import LockTable, MustRetry
 from frontend.transaction.meter import Meter
+from frontend.transaction.region_waits import COMMIT_IN_FLIGHT, READ_BARRIER
 from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects, own_versions
 from frontend.transaction.transaction import Transaction
@@ -265,16 +267,24 @@ class TransactionBlock:
 
     # ── commits in flight ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def accept_in_flight(self) -> Accept | None:
-        """Prepare for a read barrier that may leave commits in flight, or return None if a snapshot is still in use."""
-        is_inside = self.statement.is_nested or self.statement.compounds or self.session.portals.oldest_snapshot
-        if is_inside or not (self.takes_snapshot and ENABLED.waits_by_key):
-            return None
-        if self.guard is not None:
-            self.guard.last = None
-        return self._accept
+    def read_barrier(self, done: BarrierDone, *, by_key: bool = True, deferred: list[Entry] | None = None) -> None:
+        """Start a read barrier. With `by_key`, it may leave commits in flight, unless a snapshot is still in use.
 
-    def _accept(self, last: Entry) -> None:
+        Args:
+            deferred: Collects the argument for `include`, for a caller that may give up before the barrier completes.
+        """
+        accept: Accept | None = None
+        if (waits := self.meter.region_waits) is not None:
+            done = waits.timed(READ_BARRIER, done)
+            is_inside = self.statement.is_nested or self.statement.compounds or self.session.portals.oldest_snapshot
+            if by_key and ENABLED.waits_by_key and self.takes_snapshot and not is_inside:
+                accept = self.include if deferred is None else deferred.append
+                if self.guard is not None:
+                    self.guard.last = None
+        self._services.backend.reads.barrier(done, accept)
+
+    def include(self, last: Entry) -> None:
+        """Make the following snapshots include the commits in flight up to `last`."""
         if self.guard is None:
             self.guard = GuardedStore(self._reader.store, self)
             self.read_from(self.guard.inner)
@@ -292,9 +302,16 @@ class TransactionBlock:
             return snapshot
         return self.guard.settled(snapshot or (self.transaction or self._view).snapshot)
 
+    @property
+    def checks_ranges(self) -> bool:
+        """Check whether COMMIT validates the whole range of each scan, however little of it was read."""
+        return self.modes.serializable
+
     def wait_for_commit(self, pending: waiting.Pending) -> None:
         """Wait for a commit in flight, on behalf of `guard`."""
         self.session.context.routines.abandon_attempt()
+        assert self.meter.region_waits is not None
+        pending.callbacks.append(self.meter.region_waits.timed(COMMIT_IN_FLIGHT, lambda: None))
         waiting.wait(pending)
 
     def note_read_at(self, snapshot: int) -> None:
@@ -429,6 +446,8 @@ class TransactionBlock:
             return  # A forked worker knows of no later commit, and leaves this to the node.
         table.confirm(transaction)
         snapshot = transaction.snapshot
+        if transaction.takes_locks and self.settle(snapshot) > snapshot:
+            raise MustRetry  # The rows that it has yet to lock would conflict with the commits in flight.
         if transaction.takes_locks and snapshot != self._view.snapshot:
             checks = checks_for_locks(transaction, start)
             if checks and self._services.backend.journal.predict_conflict(0, snapshot, {}, checks, (), {}) is not None:
