@@ -109,13 +109,13 @@ class CrossRegionLocks(LockTable):
         node_locks: The node's own lock table, which counts lock waits.
 
     Attributes:
-        has_conflicted: Whether `note_conflict` has been called since the transaction last released all locks.
+        has_conflicted: Whether `note_conflict` has been called since the transaction began or restarted.
     """
 
     __slots__ = (
         "_candidates", "_choices_count", "_current", "_granted", "_is_known", "_leases", "_locked", "_never_shares",
         "_node_locks", "_only_granted", "_only_regional", "_open", "_owner", "_pending", "_recalls", "_refused",
-        "_regional", "_requester", "has_conflicted",
+        "_regional", "_reported", "_requester", "has_conflicted",
     )  # fmt: skip
 
     spans_regions = True
@@ -146,6 +146,7 @@ class CrossRegionLocks(LockTable):
         self._is_known = False  # whether the manager has had a message about the transaction
         self._pending: dict[Request, None] = {}  # an ordered set
         self._granted: dict[LockKey, tuple[int, ...]] = {}  # the locks at the manager, as in `Holds`
+        self._reported: set[LockKey] = set()  # those of them that it may have ignored
         self._recalls: set[Scope] = set()
         self._only_granted: list[LockKey] = []  # locks at the manager that the region's table may lack
         self._only_regional: list[LockKey] = []  # and the reverse
@@ -520,6 +521,18 @@ class CrossRegionLocks(LockTable):
         if key >= FIRST_TABLE:
             self._leases.give_back(row_scopes(key, strength_of(self._transaction, key)))
 
+    def prepare_restart(self) -> None:
+        """Release the first lock that another region may hold too, and all later ones, which its holder may need.
+
+        The earlier locks are kept, so that a job which the transaction has taken from a queue stays its own.
+        """
+        self.has_conflicted, transaction = False, self._transaction
+        for place, key in enumerate(transaction.locked_keys[:LOCKS_MAX]):
+            is_granted = key in self._granted and key not in self._reported
+            if isinstance(key, bytes) and not is_granted and self._needs_manager(key, self._regional_mode(key)):
+                transaction.release_locks(place)
+                return
+
     def report(self, scopes: Set[Scope]) -> None:
         """Tell the manager of the locks that were taken under these leases. COMMIT checks rows beyond `LOCKS_MAX`."""
         if (transaction := self._current()) is None:
@@ -538,6 +551,7 @@ class CrossRegionLocks(LockTable):
                 else:  # A report may be ignored. The statement asks for this lock when it uses it.
                     self._only_regional.append(key)
         if reported:
+            self._reported.update(reported)
             self._send_holds(reported)
 
     def report_again(self) -> None:
@@ -607,7 +621,6 @@ class CrossRegionLocks(LockTable):
             self._release_from(start)
             self.end_statement()
         else:
-            self.has_conflicted = False
             self._regional.release(transaction, start)
             self._release_at_manager()
 
@@ -619,7 +632,7 @@ class CrossRegionLocks(LockTable):
     def _release_at_manager(self) -> None:
         if self._is_known:
             self._withdraw()
-            self._is_known, self._granted, self._recalls = False, {}, set()
+            self._is_known, self._granted, self._reported, self._recalls = False, {}, set(), set()
             self.end_statement()
             self._leases.link.send(RELEASE, Release(self._owner, 0, self._leases.frontier.snapshot))
 
@@ -640,6 +653,7 @@ class CrossRegionLocks(LockTable):
                 self._granted[key] = now
             if not now:
                 del self._granted[key]
+                self._reported.discard(key)
         if changed:
             self._send_holds(changed)
 

@@ -22,6 +22,7 @@ from psycopg import errors
 
 from deploy.server.sandbox.local_cluster import LocalCluster, NodePlace
 from frontend.services.locks.cluster_manager import MOVE_REQUESTS
+from tests.cluster.test_region_locks import check_random_transactions
 from tests.cluster.test_three_regions import eventually, value
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
 from tests.oracle import Oracle
@@ -256,6 +257,16 @@ def test_a_block_that_cannot_be_repeated_exactly_fails(sessions: Sessions, state
     assert value(sessions.far, "SELECT ARRAY[(SELECT sum(v) FROM t), (SELECT count(*) FROM u)]") == [1, 3]
 
 
+def test_a_job_stays_locked_during_a_replay(sessions: Sessions) -> None:
+    take = "SELECT id FROM u ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"
+    for sql in ("BEGIN", take, "DELETE FROM u WHERE id = 1", ADD):
+        sessions.far.execute(sql)
+    sessions.near.execute(ADD)
+    waiting = sessions.blocked(sessions.near, "SELECT FROM u WHERE id = 1 FOR UPDATE")
+    sessions.far.execute("COMMIT")
+    assert waiting.result().rowcount == 0
+
+
 # ── the manager ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -327,3 +338,8 @@ def test_random_interleaving(cluster: LocalCluster, oracle: Oracle, seed: int) -
 
     found = outcome(_always(cluster))
     assert found == expected or found == outcome([near_and_far(cluster)[0][0].dsn])
+
+
+@pytest.mark.release
+def test_random_transactions_never_fail_with_the_setting(cluster: LocalCluster) -> None:
+    check_random_transactions(_always(cluster), 80)

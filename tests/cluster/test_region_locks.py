@@ -162,7 +162,12 @@ ALTER TABLE item ALTER v SET DEFAULT {a}
 @pytest.mark.fuzz
 def test_random_transactions_never_fail_with_40001(nodes: list[Server]) -> None:
     """Concurrent sessions reach the races between a statement and the answer of the lock manager."""
-    with nodes[0].connect() as connection:
+    check_random_transactions([node.dsn for node in nodes], 80 if FUZZ else 8)
+
+
+def check_random_transactions(dsns: list[str], count: int) -> None:
+    """Run `count` random transactions in each of two sessions at three nodes, and expect only PostgreSQL's errors."""
+    with psycopg.connect(dsns[0]) as connection:
         connection.execute(
             "CREATE TABLE item (id int PRIMARY KEY, name int UNIQUE, v int);"
             "INSERT INTO item SELECT i, i, 0 FROM generate_series(1, 8) i;"
@@ -174,8 +179,9 @@ def test_random_transactions_never_fail_with_40001(nodes: list[Server]) -> None:
         chance, failures = random.Random(number), []
         long = f"/* {'x' * TEXT_HERE_MAX} */" if FUZZ else ""  # such a statement runs in a forked worker
         # The test's own timeout cannot end this thread, so a wait without an end would block the whole run.
-        with nodes[number % 3].connect(autocommit=False, options="-c statement_timeout=10min") as session:
-            for _ in range(80 if FUZZ else 8):
+        with psycopg.connect(dsns[number % 3]) as session:
+            session.execute("SET statement_timeout = '10min'; COMMIT")
+            for _ in range(count):
                 chosen = chance.choices(_MIXED.strip().splitlines(), k=3)
                 try:
                     for sql in chosen:

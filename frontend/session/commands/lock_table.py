@@ -1,9 +1,9 @@
 """LOCK TABLE, and its effect on other sessions until the transaction ends.
 
-In this region, the modes conflict with each other, with DDL and with writers (`frontend.transaction.lock_modes`).
-Readers take no locks, and see previously committed data. From SHARE UPDATE EXCLUSIVE on, requests also queue like
-advisory locks (`frontend.session.state.advisory_locks`), so that they wait for each other in all regions. Writers and
-DDL in other regions cannot be blocked, so the second to commit fails (`frontend.transaction.schema_checks`).
+The modes conflict with each other, with DDL and with writers (`frontend.transaction.lock_modes`). Readers take no
+locks, and see previously committed data. Above READ COMMITTED, the lock reaches only this region, so of it and another
+region's write or DDL the second to commit fails (`frontend.transaction.schema_checks`). From SHARE UPDATE EXCLUSIVE on,
+requests therefore also queue like advisory locks (`frontend.session.state.advisory_locks`), which reach all regions.
 """
 
 from __future__ import annotations
@@ -110,5 +110,5 @@ def lock_tables(
 
 
 def has_writers(transaction: Transaction, oid: int) -> bool:
-    """Check whether another open transaction in this region writes to the table with this OID, or blocks its DDL."""
+    """Check whether another open transaction writes to the table with this OID, or blocks its DDL."""
     return transaction.lock_manager is not None and transaction.lock_manager.is_blocked(oid, transaction, DDL_SHARE)

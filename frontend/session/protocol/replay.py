@@ -1,8 +1,8 @@
 """Replay of a READ COMMITTED transaction block that has lost a conflict with another region.
 
     statements, and the replies that the client got ──▶ log
-    40001 ──▶ discard writes and locks ──▶ run the log again ──▶ the same rows and command tags: continue
-                                                                 anything else: the client gets the 40001
+    40001 ──▶ discard the writes ──▶ run the log again ──▶ the same rows and command tags: continue
+                                                           anything else: the client gets the 40001
 
 The conflict has recalled the table's shared lease, so the second run waits for locks. If its results are the same, the
 client cannot tell it from a first run that had waited. Spanner's JDBC driver retries transactions in this way.

@@ -98,8 +98,8 @@ class CurrentStatement:
         self._restore_session()
         self._constraints.pending.clear()
         self._participants.roll_back(None, runs_again=True)
-        if block.cross_region_locks is not None and block.cross_region_locks.has_conflicted:
-            transaction.release_locks(0)  # It now queues with other regions, whose transactions may need these first.
+        if block.cross_region_locks is not None:
+            block.cross_region_locks.prepare_restart()
         transaction.restart(self._services.view.snapshot)
         block.reset_snapshot()
 

@@ -66,6 +66,20 @@ def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:
     until(lambda: not any(any(fleet.root.glob(f"*/*/clusters/{each['identifier']}*")) for each in (first, second)))
 
 
+@pytest.mark.release
+def test_locks_reach_the_other_region_from_the_first_statement_after_sleep(fleet: Fleet) -> None:
+    first, second = fleet.pair()
+    fleet.run(0, first, "CREATE TABLE t AS SELECT 1 AS id")
+    fleet.run(0, first, "ALTER ROLE CURRENT_USER SET boreal.cross_region_locks = always")
+    write = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = 50; UPDATE t SET id = id + 1"
+    for holding, waiting in [((0, first), (1, second)), ((1, second), (0, first))] * 2:
+        fleet.sleep()
+        with fleet.connect(*holding) as holder:
+            holder.execute(write)
+            with fleet.connect(*waiting) as waiter, pytest.raises(psycopg.errors.LockNotAvailable):
+                waiter.execute(write)
+
+
 def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "CREATE TABLE t (id int)")
