@@ -233,6 +233,7 @@ class CrossRegionLocks(LockTable):
         if not self._ask([(key, strength | (LISTS_LOCKED if strength & SKIPS else 0))]):
             choices_max = 0 if self._transaction.results_sent else 1 if self._transaction.stays_in_node else CHOICES_MAX
             if strength & SKIPS and self._leases.is_manager_distant and self._choices_count < choices_max:
+                self._locked.add(key)  # The answer lists only exclusive locks.
                 self._candidates = []
             return False
         is_taken = False

@@ -176,6 +176,14 @@ def test_skip_locked_nowait_timeouts_and_savepoints(sessions: Sessions) -> None:
     far.execute(f"{ADD}; COMMIT")
 
 
+@pytest.mark.parametrize("strength", ["UPDATE", "SHARE"])
+def test_skip_locked_passes_locked_rows_in_two_round_trips(sessions: Sessions, strength: str) -> None:
+    sessions.near.execute(f"BEGIN; SELECT FROM t WHERE id < 3 FOR {strength}")
+    take = "DELETE FROM t WHERE id = (SELECT id FROM t ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)"
+    assert sessions.round_trips(sessions.far, take) <= 2
+    assert value(sessions.far, "SELECT max(id) FROM t") == 2
+
+
 def test_optimistic_transactions_ask_no_other_region(sessions: Sessions) -> None:
     sessions.near.execute("BEGIN; SELECT FROM t FOR UPDATE")
     for level in ("REPEATABLE READ", "SERIALIZABLE"):

@@ -5,8 +5,8 @@ nodes, including this one, reach the table through messages, so it has only `Rem
 
 **A request is set aside** until the table has all locks that may conflict with it: every live node has joined, and has
 returned the leases concerned. The first wait is limited to `REPORT_SECONDS_MAX`, and the second ends with the link to
-a silent node. A node that changes to another manager keeps its locks here for the same time, by which the others have
-changed too.
+a silent node. A node that changes to another manager keeps its locks here until the others have changed too, but
+for no longer than that limit.
 
 **A lease is shared again** when no open transaction needs its recall. That of a relation is shared at once, and that of
 rows after `CALM_SECONDS` without a locking clause or a wait between regions.
@@ -138,9 +138,7 @@ class ClusterManager(LockServer[Link, Take | Holds | Release | Leases | Membersh
 
     def maintain(self) -> None:
         """Share the leases of calm tables, and end the waits that have timed out. Call this once a second."""
-        for link in [link for link, at in self._left_at.items() if self._monotonic() - at > REPORT_SECONDS_MAX]:
-            del self._left_at[link]
-            self._end_transactions(self._peers[link])
+        self._release_former_members()
         self._handle_set_aside()
         self._share_unneeded(list(self._recalls))
 
@@ -285,6 +283,7 @@ class ClusterManager(LockServer[Link, Take | Holds | Release | Leases | Membersh
             self._left_at[peer.link] = self._monotonic()
             self._forget_requests(peer)
             self._remove_member(peer.link)
+            self._release_former_members()
             return
         if not self._members:
             self._missing_since.clear()
@@ -293,6 +292,12 @@ class ClusterManager(LockServer[Link, Take | Holds | Release | Leases | Membersh
         self._end_transactions(peer, message.owners)
         peer.link.send(RECALL, list(self._recalls))
         self._handle_set_aside()
+
+    def _release_former_members(self) -> None:
+        for link, left_at in list(self._left_at.items()):
+            if not self._members or self._monotonic() - left_at > REPORT_SECONDS_MAX:
+                del self._left_at[link]
+                self._end_transactions(self._peers[link])
 
     def _remove_member(self, link: Link) -> None:
         self._members.pop(link, None)

@@ -81,3 +81,10 @@ def test_a_node_that_changes_managers_first_keeps_its_locks_for_a_limited_time()
     cluster.node.now += REPORT_SECONDS_MAX + 1
     cluster.manager.maintain()
     assert waiting == new == [Answer(1, 1)]
+
+
+def test_a_manager_that_regains_the_role_has_no_old_locks() -> None:
+    cluster = Cluster()
+    cluster.send("west", HOLDS_ROW, Membership("west", None))
+    cluster.send("east", Membership("east", None), HOLDS_ROW, Membership("east", [1]))
+    assert cluster.send("west", Membership("west", []), Take(2, 0, 0, 0, [ROW])) == [Answer(1, 0)]
