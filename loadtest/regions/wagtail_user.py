@@ -32,7 +32,8 @@ def install() -> None:
     home = HomePage.objects.get()
     for region in "01":
         User.objects.create_superuser(region)
-        section = home.add_child(instance=HomePage(title=f"Section {region}", slug=region))
+        # Each save rewrites the search entries of all titles of exactly average length, so the lengths must differ.
+        section = home.add_child(instance=HomePage(title=f"Latest news from region {region}", slug=region))
         for number in range(PAGES):
             section.add_child(instance=HomePage(title=f"Report {number}", slug=f"report-{number}"))
 

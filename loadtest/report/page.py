@@ -32,8 +32,7 @@ SECTIONS = {
         "with a region. All its users connect to the primary; an application that sends reads to the standby, or uses "
         "stored procedures, would need fewer round trips. TPC-C has four small warehouses with one terminal each, "
         "which runs all five transactions without think times. These are not official TPC-C results. Wagtail, a "
-        "content management system, runs its project template with one process and one user in each region. "
-        "Publishing can update shared rows of its search index, so these users may wait for each other. A round "
+        "content management system, runs its project template with one process and one user in each region. A round "
         "records median latencies, including retries, and has only one or a few samples of operations that take "
         "seconds. A ratio of 5 means that Boreal takes a fifth of the time.",
     ),
