@@ -1,4 +1,4 @@
-"""A fleet, and PostgreSQL with a synchronous standby, on the same simulated links between regions."""
+"""A fleet with simulated links between its regions, and a proxy that gives PostgreSQL the same link."""
 
 from __future__ import annotations
 
@@ -19,8 +19,6 @@ from pathlib import Path
 from psycopg.conninfo import make_conninfo
 
 from loadtest.fleet import REGIONS, LocalFleet
-from loadtest.postgresql import PostgresServer
-from loadtest.replicated import Standby, make_synchronous
 from loadtest.service import wait_until
 
 OUT_MS, BACK_MS, JITTER_MS = 34, 44, 2
@@ -37,14 +35,22 @@ class WanFleet(LocalFleet):
     flags = ("--regions", ",".join(REGIONS), "--wan", WAN)
 
     def create_endpoints(self) -> list[str]:
-        """Create a multi-region cluster. Return a connection string for each region, through its first host."""
+        """Create a multi-region cluster. Return a connection string for each region, to its voter's host."""
         [pair] = self.create_pairs(1)
-        status = [sys.executable, "-m", "deploy.cli", "fleet", "status", "--data", str(self.data)]
+        status = [sys.executable, "-m", "deploy.cli", "fleet", "status", pair[0], "--json", "--data", str(self.data)]
         wait_until(lambda: not subprocess.run(status, capture_output=True, check=False).returncode)
-        ports = self.pg_port, json.loads((self.data / f"hosts/{REGIONS[1]}a/addresses.json").read_text())["pg_port"]
+        found = json.loads(subprocess.run(status, capture_output=True, check=False).stdout)
+        zones = {each["host"]["name"]: each["host"]["zone"] for each in found["hosts"]}
+        voters = [node for node in found["placements"][0]["nodes"] if not node.get("is_standby")]
+        hosts = {node["slot"]["region"]: self.data / "hosts" / zones[node["host"]] for node in voters}
         options = r"-c default_transaction_isolation=read\ committed"  # a token implies REPEATABLE READ
-        logins = [self.login(pair[side], REGIONS[side]) | {"port": ports[side]} for side in (0, 1)]
-        return [make_conninfo(**each, options=options) for each in logins]
+        addresses = []
+        for cluster, region in zip(pair, REGIONS[:2], strict=True):
+            login = self.login(cluster, region)
+            if hosts[region].exists():  # the first host has no directory there
+                login["port"] = json.loads((hosts[region] / "addresses.json").read_text())["pg_port"]
+            addresses.append(make_conninfo(**login, options=options))
+        return addresses
 
 
 @contextlib.contextmanager
@@ -55,15 +61,6 @@ def wan_fleet(**settings: object) -> Iterator[WanFleet]:
         WanFleet(Path(directory), profile="postgres", **settings) as fleet,
     ):
         yield fleet
-
-
-@contextlib.contextmanager
-def with_standby(primary: PostgresServer) -> Iterator[list[str]]:
-    """Give a primary a synchronous standby in the second region, and yield its connection string for each region."""
-    assert primary.port is not None
-    with delayed_port(primary.port) as far_port, Standby(far_port, "far", primary.settings):
-        make_synchronous(primary, ["far"])
-        yield [f"host=127.0.0.1 port={port} user=postgres dbname=postgres" for port in (primary.port, far_port)]
 
 
 @contextlib.contextmanager

@@ -22,7 +22,7 @@ from loadtest.application_queries import QUERIES, Query
 from loadtest.builds import ROOT, wait_until_idle
 from loadtest.cpu_time import Times
 from loadtest.datasets import connect, loaded_servers
-from loadtest.regions import applications as two_regions
+from loadtest.report import two_regions
 from loadtest.report.commands import COMMANDS
 from loadtest.report.page import REGIONS, SECTIONS
 from loadtest.report.results import THROUGHPUT_UNIT, Environment, Measurement, Results, Sizes

@@ -26,8 +26,9 @@ REGIONS = "regions"
 SECTIONS = {
     REGIONS: Section(
         "Users in two regions",
-        "Users work in two regions at once, with a simulated round trip of 80 ms that has unequal directions and "
-        "jitter. Boreal is a fleet with `profile = postgres`, and users connect to their own region. PostgreSQL has "
+        "Users work in two regions, with a simulated round trip of 80 ms that has unequal directions and "
+        "jitter. Boreal is a fleet with `profile = postgres`, and users connect to the host of their region's "
+        "voter. PostgreSQL has "
         "its primary in the near region and a synchronous standby in the far one, so neither system loses a commit "
         "with a region. All its users connect to the primary; an application that sends reads to the standby, or uses "
         "stored procedures, would need fewer round trips. TPC-C has four small warehouses with one terminal each, "

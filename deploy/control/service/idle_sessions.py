@@ -79,7 +79,7 @@ class IdleSessions:
         deadline = min((each.limits.idle_deadline for each in self._clients), default=math.inf)
         seconds = min(seconds_max, deadline - asyncio.get_running_loop().time())
         poll = select.poll()
-        for each in (self._selector, channel.socket, *self._moved.descriptors()):
+        for each in (self._selector.fileno(), channel.socket.fileno(), *self._moved.descriptors()):
             poll.register(each, select.POLLIN)
         poll.poll(max(seconds, 0.0) * 1000)
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
+import signal
 import socket
 import ssl
 import threading
@@ -85,6 +87,21 @@ def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
     until(lambda: f"host {fleet.name(2)} is silent" in fleet.status().problems)
     fleet.faults.heal()
     fleet.settle()
+
+
+def test_a_relayed_session_outlives_the_restart_of_its_regions_only_node(fleet: Fleet) -> None:
+    first, _ = fleet.pair()
+    fleet.run(0, first, "CREATE TABLE t (id int)")
+    lock = fleet.data(0) / "clusters" / first["identifier"] / "data" / "lock"
+    with fleet.connect(2, first) as session:
+        session.execute("SET app.id = 7; SET default_transaction_isolation = 'read committed'")
+        with session.transaction():
+            session.execute("INSERT INTO t VALUES (1)")
+        os.kill(int(old := lock.read_text()), signal.SIGTERM)
+        until(lambda: session.execute("") and lock.read_text() not in ("", old))
+        with session.transaction():
+            session.execute("INSERT INTO t VALUES (current_setting('app.id')::int)")
+        assert session.execute("SELECT sum(id) FROM t").fetchone() == (8,)
 
 
 def test_the_command_line_reaches_every_region(fleet: Fleet) -> None:

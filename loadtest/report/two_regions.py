@@ -23,7 +23,8 @@ from psycopg import IsolationLevel
 
 from loadtest.builds import ROOT
 from loadtest.postgresql import PostgresServer, client
-from loadtest.regions.wan import wan_fleet, with_standby
+from loadtest.regions.wan import delayed_port, wan_fleet
+from loadtest.replicated import Standby, make_synchronous
 from loadtest.report.results import Measurement
 from loadtest.target import free_port
 from loadtest.tpcc import transactions
@@ -52,7 +53,7 @@ def measure(rounds: int, seconds: float) -> Iterator[Measurement]:
         # The migrations have hundreds of commits, so they run without delay, and Boreal gets their result.
         subprocess.run([*program, local := f"{primary.dsn} port={primary.port}", "install"], check=True)
         dump = subprocess.check_output([client("pg_dump"), "--no-owner", "--rows-per-insert=100", local])
-        systems = [stack.enter_context(wan_fleet()).create_endpoints(), stack.enter_context(with_standby(primary))]
+        systems = [stack.enter_context(wan_fleet()).create_endpoints(), stack.enter_context(_with_standby(primary))]
         with psycopg.connect(systems[0][0], autocommit=True) as connection:
             connection.execute(re.sub(rb"(?m)^\\(un)?restrict .*", b"", dump), prepare=False)
         for near, _ in systems:
@@ -70,6 +71,15 @@ def measure(rounds: int, seconds: float) -> Iterator[Measurement]:
                     raise RuntimeError(f"TPC-C's consistency conditions do not hold: {problems}")
         users = [[stack.enter_context(_wagtail([*program, each[n], str(n)])) for n in (0, 1)] for each in systems]
         yield from _compare("Wagtail, {}", users, rounds, seconds)
+
+
+@contextmanager
+def _with_standby(primary: PostgresServer) -> Iterator[list[str]]:
+    """Give a primary a synchronous standby in the second region, and yield its connection string for each region."""
+    assert primary.port is not None
+    with delayed_port(primary.port) as far_port, Standby(far_port, "far", primary.settings):
+        make_synchronous(primary, ["far"])
+        yield [f"host=127.0.0.1 port={port} user=postgres dbname=postgres" for port in (primary.port, far_port)]
 
 
 def _compare(title: str, systems: list[list[User]], rounds: int, seconds: float) -> Iterator[Measurement]:
