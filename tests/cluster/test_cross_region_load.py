@@ -121,7 +121,8 @@ def test_contended_writes_wait(
     load.run(cluster, work, f"{work.__name__}, {setting}", ALWAYS if setting == "always" else "")
     assert value(admin, query) == load.committed_count
     assert len(load.failures) < (1 if setting == "always" else count / 1000)
-    assert min(map(len, load.seconds)) >= load.committed_count / 4
+    # With the setting, TPC-B takes four round trips far from the manager and one near it, which leaves about a fifth.
+    assert min(map(len, load.seconds)) >= load.committed_count / (6 if (work, setting) == (tpcb, "always") else 4)
 
 
 def test_no_job_is_handed_out_twice(cluster: LocalCluster, admin: Connection) -> None:

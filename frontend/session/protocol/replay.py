@@ -242,7 +242,7 @@ class ReplayingSession(Session):
             and self._replays_count < REPLAYS_MAX
             and self._log_settings == self.settings.version
             and not (block.savepoints or block.participants.are_enlisted or block.statement.is_nested)
-            and block.draft is transaction.schema_checks is self.replies.worker_side is None
+            and all(each is None for each in (block.draft, transaction.schema_checks, self.replies.worker_side))
             and not any(portal.prepared is None or portal.iterator for portal in self.portals.by_name.values())
         )
 
