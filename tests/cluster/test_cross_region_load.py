@@ -1,4 +1,4 @@
-"""Clients that never retry work in two regions at once: no job runs twice, conflicts wait, and migrations complete.
+"""Clients that never retry work in both regions: no job runs twice, conflicts wait, and migrations complete.
 
 Method: the regions are 80 ms apart, with unequal delays and jitter. Each has four clients, which start on new tables,
 so every run includes the first conflicts. They stop after a total number of transactions, and the tables must then

@@ -8,7 +8,7 @@ returned the leases concerned. The first wait is limited to `REPORT_SECONDS_MAX`
 a silent node. A node that changes to another manager keeps its locks here until the others have changed too, but
 for no longer than that limit.
 
-**A lease is shared again** when no open transaction needs its recall. That of a relation is shared at once, and that of
+**A lease is shared again** when no open transaction needs its recall. That of a relation is shared then, and that of
 rows after `CALM_SECONDS` without a locking clause or a wait between regions.
 
 **The role moves** to another region if nearly all requests come from there.
