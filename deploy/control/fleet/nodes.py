@@ -266,6 +266,9 @@ class LocalNodes:
                 async with store.lock(identifier):
                     await self._lifecycle.discard(identifier, keeps_files=self._may_have_more(old, placement))
                 present.remove(identifier)
+        for node in nodes:  # a member that was replaced because of a damaged record has left its directory
+            if node.state == "joining" and not store.get(node.identifier) and store.directory(node.identifier).is_dir():
+                await store.set_directory_aside(node.identifier, key)
         for record in wanted.values():
             async with store.lock(record.identifier):
                 await self._save(record)

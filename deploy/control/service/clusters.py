@@ -357,9 +357,13 @@ class ClusterStore:
 
     async def set_aside(self, identifier: str) -> None:
         """Remove a member's record like `erase`, but keep its directory under another name."""
-        target = self._root / SET_ASIDE_NAME / f"{self._clusters[identifier].placement}-{secrets.token_hex(4)}"
-        await asyncio.to_thread(_move, self.directory(identifier), target)
+        await self.set_directory_aside(identifier, self._clusters[identifier].placement)
         del self._clusters[identifier]
+
+    async def set_directory_aside(self, identifier: str, placement: str) -> None:
+        """Move a member's directory to `all_set_aside`. Its record need not be readable."""
+        target = self._root / SET_ASIDE_NAME / f"{placement}-{secrets.token_hex(4)}"
+        await asyncio.to_thread(_move, self.directory(identifier), target)
 
     def all_set_aside(self) -> dict[Path, str]:
         """Return the directories that have been set aside, each with the name of its placement."""

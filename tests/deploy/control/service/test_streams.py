@@ -259,16 +259,18 @@ def test_undelivered_commits_outlive_all_members(tmp_path: Path, aws: Aws) -> No
 
 
 @pytest.mark.release
-def test_a_stream_has_the_commits_of_all_regions(tmp_path: Path) -> None:
-    with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=1, **ALLOWED_IN_FLEET) as fleet:
+@pytest.mark.parametrize("standbys", [(), (EAST,)])
+def test_a_stream_has_the_commits_of_all_regions(tmp_path: Path, standbys: tuple[str, ...]) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST, *standbys, idle_seconds=1, **ALLOWED_IN_FLEET) as fleet:
         east, ohio = fleet.pair()
+        fleet.settle()
         targets = Target(east), Target(ohio)
         targets[0].attach(fleet.client(EAST))
         stream = targets[1].attach(fleet.client(OHIO))
         fleet.run(0, east, TABLE)
         fleet.sleep()
         fleet.run(0, east, "INSERT INTO t VALUES (1)")
-        fleet.kill(0)
+        fleet.kill(fleet.voter_of(east))
         fleet.run(1, ohio, "INSERT INTO t VALUES (2)")
         for cluster, target in zip((east, ohio), targets, strict=True):
             target.await_rows(1, 2)

@@ -1,0 +1,63 @@
+"""A standby takes its region's vote exactly when it should, and its clients go to the best node that works.
+
+Method: give one host's loops the presences and loads of each situation, on a clock that the test advances.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from deploy.control.fleet import takeover
+from deploy.control.fleet.links import Links, Presence
+from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.relay import Relay
+from deploy.control.fleet.state import Node, Placement, Slot
+from deploy.control.service.channel import NodeLoad
+from deploy.control.service.clusters import Cluster
+from deploy.control.service.settings import ServiceSettings
+
+SLOTS = Slot("east", "full", "e"), Slot("ohio", "full", "o"), Slot("west", "witness", "e")
+NODES = (*map(Node, (1, 2, 3), ("voter", "peer", "witness"), SLOTS), Node(4, "standby", SLOTS[0], is_standby=True))
+
+
+@pytest.mark.parametrize(
+    ("situation", "takeover_seconds", "route"),
+    [
+        ("healthy", None, "voter standby peer"),
+        ("stopping", 0, "standby peer"),
+        ("interrupted", 0, "voter standby peer"),
+        ("dead", 10, "standby peer"),
+        ("not ready", 10, "standby peer voter"),
+        ("unused", 10, "voter standby peer"),
+        ("heard by others", None, "standby peer"),
+        ("region cut off", None, "peer voter standby"),
+    ],
+)
+def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_seconds: int | None, route: str) -> None:
+    clock, tasks = Mock(monotonic=lambda: 0), Mock(spawn=Mock(side_effect=lambda work: work.close()))
+    for module in ("takeover", "loads"):
+        monkeypatch.setattr(f"deploy.control.fleet.{module}.time", clock)
+    state = Mock(hosts={node.host: node.slot for node in NODES}, placements={"e": Placement("e", SLOTS, NODES)})
+    state.clusters = {"e": Cluster(identifier="e", account="", placement="e")}
+    presence = Presence("standby", ("", 0), "", hears=frozenset(["voter"] if situation != "dead" else []))
+    links = Links(presence, (Mock(), Mock()), tasks)
+    links.present |= {"peer": presence, "witness": presence}
+    loads = Loads(links, tasks, Mock())
+    voters = frozenset(node.name for node in NODES if not node.is_standby or situation == "interrupted")
+    own = NodeLoad(is_ready=situation != "region cut off", active_count=int(situation == "unused"), voters=voters)
+    loads._note("standby", {"e": own})
+    loads._note("peer", {"o": NodeLoad(is_ready=True)})
+    if situation not in ("dead", "heard by others"):
+        links.present["voter"] = replace(presence, is_stopping=situation == "stopping")
+        loads._note("voter", {"e": NodeLoad(is_ready=own.is_ready and situation != "not ready")})
+    loop = takeover.Takeover(state, links, tasks, Mock(), loads, Mock())
+    for seconds in (0, 9, 10, 100):
+        clock.monotonic = Mock(return_value=seconds)
+        asyncio.run(loop._check())
+        assert tasks.spawn.called == (takeover_seconds is not None and seconds >= takeover_seconds)
+    relay = Relay(ServiceSettings(), state, links, tasks, Mock(), Mock(), loads, Mock())
+    assert [node.host for node in relay._nodes("e")] == route.split()
