@@ -35,6 +35,7 @@ from journal.channel import Kind
 from journal.frames import read_frame, write_frame
 from journal.pending_connections import PendingConnections
 
+CHECK_SECONDS = 0.25
 CONNECTING_MAX = 32
 CONNECT_SECONDS_MAX = 5.0
 STALLED_MAX = 512
@@ -80,6 +81,7 @@ class Relay:
         self._targets: dict[Callable[[], None], Node] = {}  # by the function that ends a connection to them
         links.endpoint.serve(_CANCEL, lambda _, key, __: supervisor.cancel(*key))
         links.on_change.append(self._drop_orphans)
+        links.on_change.append(tasks.repeat("end the connections to failed nodes", self._drop_replaced, CHECK_SECONDS))
 
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a node on this host if that needs no waiting, and return whether it was passed."""
@@ -232,22 +234,29 @@ class Relay:
             del self._targets[end]
 
     def _is_replaced(self, node: Node) -> bool:
-        """Check whether a node's host is late, and its region has another member to which its clients can go."""
+        """Check whether a node is behind or its host is late, while a sibling can take its clients."""
         links = self._links
-        if node.host not in links.late or (cluster := self._state.clusters.get(node.slot.cluster)) is None:
+        if (cluster := self._state.clusters.get(node.slot.cluster)) is None:
             return False
         placement = self._state.placements[cluster.placement]
-        hosts = {each.host for each in placement.siblings(node) if each.state == "member"}
-        return any(links.can_run(name, placement) for name in hosts - links.late)
+        members = [each for each in placement.siblings(node) if each.state == "member"]
+        able = [each for each in members if links.can_run(each.host, placement) and each.host not in links.late]
+        return bool(able) and (node.host in links.late or self._loads.is_behind(node, able))
+
+    async def _drop_replaced(self) -> None:
+        nodes = {
+            node
+            for node in set(self._targets.values())
+            if node.host not in self._links.present or self._is_replaced(node)
+        }
+        for end in [end for end, node in self._targets.items() if node in nodes] if nodes else ():
+            end()
 
     def _drop_orphans(self) -> None:
         """End the connections through hosts that have fallen silent, so that clients reconnect and locks are freed."""
         for writer, host in self._hosts.items():
             if host not in self._links.present:
                 writer.transport.abort()
-        for end, node in self._targets.items():
-            if node.host not in self._links.present or self._is_replaced(node):
-                end()
 
 
 async def _copy(

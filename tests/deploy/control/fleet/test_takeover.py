@@ -59,5 +59,10 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
         clock.monotonic = Mock(return_value=seconds)
         asyncio.run(loop._check())
         assert tasks.spawn.called == (takeover_seconds is not None and seconds >= takeover_seconds)
-    relay = Relay(ServiceSettings(), state, links, tasks, Mock(), Mock(), loads, Mock())
+
+    async def new_relay() -> Relay:
+        return Relay(ServiceSettings(), state, links, tasks, Mock(), Mock(), loads, Mock())
+
+    relay = asyncio.run(new_relay())
+    assert relay._is_replaced(NODES[0]) == (situation == "not ready")
     assert [node.host for node in relay._nodes("e")] == route.split()
