@@ -146,7 +146,7 @@ class CrossRegionLocks(LockTable):
         self._is_known = False  # whether the manager has had a message about the transaction
         self._pending: dict[Request, None] = {}  # an ordered set
         self._granted: dict[LockKey, tuple[int, ...]] = {}  # the locks at the manager, as in `Holds`
-        self._reported: set[LockKey] = set()  # those of them that it may have ignored
+        self._reported: set[LockKey] = set()  # those of them that may conflict with another region's
         self._recalls: set[Scope] = set()
         self._only_granted: list[LockKey] = []  # locks at the manager that the region's table may lack
         self._only_regional: list[LockKey] = []  # and the reverse
@@ -177,6 +177,10 @@ class CrossRegionLocks(LockTable):
         assert transaction is not None
         return transaction
 
+    def stop_sharing(self) -> None:
+        """Apply `never_shares` to the rest of the transaction."""
+        self._never_shares = True
+
     # ── requests of a running statement ────────────────────────────────────────────────────────────────────────────
 
     def take(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
@@ -205,7 +209,8 @@ class CrossRegionLocks(LockTable):
 
     def for_new_keys(self, keys: Iterable[bytes]) -> LockTable:
         """Return the region's table if it alone decides on these keys, otherwise this one."""
-        if not self.is_remote and self._leases.recalled and any(self._needs_manager(key, UPDATE) for key in keys):
+        may_need = self._leases.recalled or self._never_shares
+        if not self.is_remote and may_need and any(self._needs_manager(key, UPDATE) for key in keys):
             self._become_remote()
         return self if self.is_remote else self._regional
 
@@ -357,7 +362,7 @@ class CrossRegionLocks(LockTable):
 
     def _confirm_batch(self, requests: list[Request]) -> None:
         """Acquire locks in both tables, up to the first that either refuses, and raise `LockConflict` for that."""
-        transaction, regional = self._transaction, self._regional
+        transaction = self._transaction
         while True:
             recalled = set(self._leases.recalled)
             count = self._ask(requests)
@@ -376,7 +381,7 @@ class CrossRegionLocks(LockTable):
                 for key, request in requests[:count]
             ):
                 break
-            regional.release(transaction, held_count)
+            self._release_from(held_count)
         if count < len(requests):
             raise LockConflict(requests[count][0], requests[count][1] & STRENGTH_MASK)
 
@@ -549,7 +554,7 @@ class CrossRegionLocks(LockTable):
                 if key in transaction.writes or key in transaction.locks:
                     self._record([(key, mode)])
                     reported.append(key)
-                else:  # A report may be ignored. The statement asks for this lock when it uses it.
+                else:  # A report may conflict. The statement asks for this lock when it uses it.
                     self._only_regional.append(key)
         if reported:
             self._reported.update(reported)

@@ -19,7 +19,7 @@ files.
 4. *Applied before answered.* A newer leader may replace entries after `committed_index`, so the driver gives no verdict
    for an entry before it has applied that entry.
 
-**Read leases and fast commit.** While voters in other regions hold read leases (`journal.reads.leases`), an entry is
+**Read leases and fast commit.** While voters in other regions hold read leases (`journal.runtime.leases`), an entry is
 committed only when these `holders` have it too. Rule 2 then has no exception, each AppendEntries names the holders,
 and followers tell each other what they have `stored`. A follower can thus find out by itself that an entry is
 committed (`fast_commit_index`), before the leader does.

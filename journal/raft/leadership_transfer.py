@@ -15,7 +15,7 @@ get the leadership back until its disk has been healthy for `_RECOVERED_SECONDS`
 (`journal.raft.free_space`).
 
 **Regions.** Without a preferred leader, the leadership goes to the quieter of two distant regions
-(`journal.reads.leases`).
+(`journal.runtime.leases`).
 
 **Large transactions** fail when the leader changes, and bulk loading is itself what makes a disk slow. An automatic
 transfer therefore waits up to `_LARGE_SECONDS_MAX` for large transactions in progress.

@@ -72,7 +72,7 @@ class ReadAnswer(msgspec.Struct, array_like=True, tag=4):
 
 
 class LeaseRequest(msgspec.Struct, array_like=True, tag=11):
-    """A request for a read lease (`journal.reads.leases`), with the sender's number of strong reads so far."""
+    """A request for a read lease (`journal.runtime.leases`), with the sender's number of strong reads so far."""
 
     term: int
     number: int

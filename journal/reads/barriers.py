@@ -11,7 +11,7 @@ The leader responds once it is certain that it is still the leader: immediately 
 majority has acknowledged a heartbeat sent after the request arrived (Raft §8, ReadIndex). It also waits until an entry
 of its own term is committed, because it does not know the commit index before then. The returned index covers every
 commit that may have been acknowledged to a client: `Consensus.read_index`. The holder of a read lease answers in the
-same way, for itself and the other members of its region (`journal.reads.leases`).
+same way, for itself and the other members of its region (`journal.runtime.leases`).
 
 Requests are idempotent and may be retried. Every wait is rejected (57P03) after `read_timeout_seconds`, so a minority
 partition fails closed.

@@ -2,7 +2,7 @@
 
 A strong read must not miss them, but waiting for all of them would cost every statement a round trip. A read barrier
 can therefore return the last of these entries instead. The reader then sees the state *after that entry*: it waits for
-a key that one of the entries writes, and reads any other key at once (`frontend.transaction.guarded_store`).
+a key that one of the entries writes, and reads any other key immediately (`frontend.transaction.guarded_store`).
 """
 
 from __future__ import annotations

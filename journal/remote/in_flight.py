@@ -9,17 +9,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from journal.callbacks import result_of
 from journal.channel import Channel, Endpoint, Reply
 from journal.event import Verdict
-from journal.reads.in_flight import ENTRIES_MAX, Entry, InFlight
+from journal.reads.in_flight import ENTRIES_MAX, Entry, InFlight, ReadCallback
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS
 from journal.remote.messages import BARRIER_BY_KEY, FINISHED, Confirmed
 
 if TYPE_CHECKING:
-    from journal.remote.client import JournalClient
+    from journal.adjudication.state_machine import Frontier
+    from journal.runtime.lifecycle import Lifetime
     from journal.runtime.replica import Replica
 
 
@@ -65,6 +66,19 @@ class InFlightServer:
             done(None)
 
 
+class _Client(Protocol):
+    """The parts of `journal.remote.client.JournalClient` that a copy uses."""
+
+    lifetime: Lifetime
+
+    @property
+    def frontier(self) -> Frontier: ...
+
+    async def reaches(self, position: int, channel: Channel) -> bool: ...
+
+    def barrier(self, callback: ReadCallback) -> None: ...
+
+
 class InFlightCopy:
     """The gateway's side, for one channel.
 
@@ -73,7 +87,7 @@ class InFlightCopy:
         is_lost: Whether the member has failed to report an entry's snapshot. The copy then takes no more replies.
     """
 
-    def __init__(self, client: JournalClient, channel: Channel) -> None:
+    def __init__(self, client: _Client, channel: Channel) -> None:
         self._client = client
         self._in_flight = InFlight(client.lifetime.loop, lambda: 2 * LEADER_SECONDS_MAX)
         self.channel = channel

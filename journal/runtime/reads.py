@@ -15,9 +15,9 @@ from journal.histogram import Histogram
 from journal.reads.barriers import ReadBarriers
 from journal.reads.closed_timestamp import ClosedTimestamp
 from journal.reads.in_flight import ENTRIES_MAX, Accept, Entry, ReadCallback
-from journal.reads.leases import ReadLeases
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
+from journal.runtime.leases import ReadLeases
 
 
 class Reads:

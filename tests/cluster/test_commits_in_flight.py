@@ -1,7 +1,7 @@
 """Every way to read sees a commit that the far region has acknowledged, but that has not reached the leader's region.
 
 Method: messages take much longer toward the leader than away from it. A client commits in the far region, and another
-reads in the leader's region at once. On a slow machine the commit may arrive first, and the case proves less.
+reads in the leader's region immediately. On a slow machine the commit may arrive first, and the case proves less.
 """
 
 from __future__ import annotations

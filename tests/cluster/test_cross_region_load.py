@@ -19,8 +19,8 @@ import psycopg
 import pytest
 
 from deploy.server.sandbox.faults import Delay
-from deploy.server.sandbox.local_cluster import LocalCluster
-from tests.cluster.test_cross_region_locks import ALWAYS, LAYOUTS, Connection, near_and_far, running
+from loadtest.regions.wan import wan_fleet
+from tests.cluster.test_cross_region_locks import LAYOUTS, Connection, near_and_far, running
 from tests.cluster.test_three_regions import eventually, value
 
 pytestmark = [pytest.mark.release, pytest.mark.xdist_group("cross_region_load"), pytest.mark.timeout(900)]
@@ -44,25 +44,31 @@ _TPCB_COUNT = """SELECT count(*) FROM history HAVING sum(delta) = ALL (SELECT su
     UNION ALL SELECT sum(balance) FROM tellers UNION ALL SELECT sum(balance) FROM branches)"""
 
 Work = Callable[[Connection, random.Random], None]
+Regions = list[list[str]]
+"""The connection strings of each region."""
 
 
-@pytest.fixture(scope="module", params=["members", "gateways"])
-def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+@pytest.fixture(scope="module", params=["fleet", "gateways"])
+def regions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Regions]:
+    if request.param == "fleet":
+        with wan_fleet() as fleet:
+            yield [[dsn] for dsn in fleet.create_endpoints()]
+        return
     with running(tmp_path_factory.mktemp("regions"), **LAYOUTS[request.param]) as made:
         made.set_wan(WAN)
-        yield made
+        yield [[node.dsn for node in nodes] for nodes in near_and_far(made)]
 
 
 @pytest.fixture
-def admin(cluster: LocalCluster) -> Iterator[Connection]:
-    with psycopg.connect(near_and_far(cluster)[0][0].dsn, autocommit=True) as connection:
+def admin(regions: Regions) -> Iterator[Connection]:
+    with psycopg.connect(regions[0][0], autocommit=True) as connection:
         connection.execute(_SETUP)
         yield connection
 
 
 @dataclass
 class Load:
-    """The latencies of the commits near the lock manager and far from it, and the failures by SQLSTATE."""
+    """The latencies of the commits in each region, and the failures by SQLSTATE."""
 
     count_max: int
     seconds: tuple[list[float], list[float]] = field(default_factory=lambda: ([], []))
@@ -72,12 +78,14 @@ class Load:
     def committed_count(self) -> int:
         return sum(map(len, self.seconds))
 
-    def run(self, cluster: LocalCluster, work: Work, title: str, options: str = "") -> None:
-        regions, started = near_and_far(cluster), time.monotonic()
+    def run(self, regions: Regions, work: Work, title: str, setting: str = "auto") -> None:
+        started = time.monotonic()
 
         def client(number: int) -> None:
             chance, nodes = random.Random(number), regions[number % 2]
-            with psycopg.connect(nodes[number // 2 % len(nodes)].dsn, options=options) as connection:
+            with psycopg.connect(nodes[number // 2 % len(nodes)]) as connection:
+                connection.execute(f"SET boreal.cross_region_locks = {setting}")
+                connection.commit()
                 while self.committed_count + len(self.failures) < self.count_max:
                     began = time.monotonic()
                     try:
@@ -90,9 +98,9 @@ class Load:
 
         with ThreadPoolExecutor(2 * CLIENTS) as pool:
             list(pool.map(client, range(2 * CLIENTS)))
-        near, far = [f"{len(each)} commits (p50 {median(each or [0]) * 1000:.0f} ms)" for each in self.seconds]
+        first, second = [f"{len(each)} commits (p50 {median(each or [0]) * 1000:.0f} ms)" for each in self.seconds]
         rate = self.committed_count / (time.monotonic() - started)
-        print(f"\n{title}: near {near}, far {far}, {rate:.1f}/s, failed: {dict(Counter(self.failures)) or 0}")
+        print(f"\n{title}: {first} and {second}, {rate:.1f}/s, failed: {dict(Counter(self.failures)) or 0}")
 
 
 def tpcb(connection: Connection, chance: random.Random) -> None:
@@ -115,17 +123,17 @@ def counter(connection: Connection, chance: random.Random) -> None:
     ids=["tpcb", "counter"],
 )
 def test_contended_writes_wait(
-    cluster: LocalCluster, admin: Connection, work: Work, count: int, query: str, setting: str
+    regions: Regions, admin: Connection, work: Work, count: int, query: str, setting: str
 ) -> None:
     load = Load(count)
-    load.run(cluster, work, f"{work.__name__}, {setting}", ALWAYS if setting == "always" else "")
+    load.run(regions, work, f"{work.__name__}, {setting}", setting)
     assert value(admin, query) == load.committed_count
     assert len(load.failures) < (1 if setting == "always" else count / 1000)
     # With the setting, TPC-B takes four round trips far from the manager and one near it, which leaves about a fifth.
     assert min(map(len, load.seconds)) >= load.committed_count / (6 if (work, setting) == (tpcb, "always") else 4)
 
 
-def test_no_job_is_handed_out_twice(cluster: LocalCluster, admin: Connection) -> None:
+def test_no_job_is_handed_out_twice(regions: Regions, admin: Connection) -> None:
     handed_out: list[int] = []
 
     def work(connection: Connection, chance: random.Random) -> None:
@@ -133,31 +141,29 @@ def test_no_job_is_handed_out_twice(cluster: LocalCluster, admin: Connection) ->
         connection.execute("DELETE FROM jobs WHERE id = %s", (job,))
 
     load = Load(400)
-    load.run(cluster, work, "queue")
+    load.run(regions, work, "queue")
     print(f"{len(handed_out) - len(set(handed_out))} of {len(handed_out)} jobs were handed out twice")
     assert len(handed_out) == len(set(handed_out)) == value(admin, "SELECT 1000 - count(*) FROM jobs")
     assert not load.failures
     assert min(map(len, load.seconds)) >= load.committed_count / 10
 
 
-@pytest.mark.parametrize("is_far", [False, True])
-def test_a_migration_completes_under_load(cluster: LocalCluster, admin: Connection, is_far: bool) -> None:
+@pytest.mark.parametrize("region", [0, 1])
+def test_a_migration_completes_under_load(regions: Regions, admin: Connection, region: int) -> None:
     steps = (
         "BEGIN", "ALTER TABLE tellers ADD code text", "UPDATE tellers SET code = id",
         "ALTER TABLE tellers ALTER code SET NOT NULL", "CREATE UNIQUE INDEX ON tellers (code)", "COMMIT",
         "ALTER TABLE history ADD CHECK (delta > 0)", "CREATE INDEX CONCURRENTLY ON history (account)",
     )  # fmt: skip
-    load, dsn = Load(10**9), near_and_far(cluster)[is_far][-1].dsn
+    load, dsn = Load(10**9), regions[region][-1]
     with ThreadPoolExecutor(1) as pool, psycopg.connect(dsn, autocommit=True) as migration:
-        done = pool.submit(load.run, cluster, tpcb, "tpcb during a migration")
+        done = pool.submit(load.run, regions, tpcb, "tpcb during a migration")
         try:
             eventually(lambda: load.committed_count > 40, 300)
             began = time.monotonic()
             for sql in steps:
                 migration.execute(sql)
-            print(
-                f"\nthe migration from the {'far' if is_far else 'near'} region took {time.monotonic() - began:.1f} s"
-            )
+            print(f"\nthe migration from region {region + 1} took {time.monotonic() - began:.1f} s")
         finally:
             load.count_max = load.committed_count + 40
         done.result()

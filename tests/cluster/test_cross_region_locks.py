@@ -28,7 +28,7 @@ from tests.compat.test_interleavings import Stage, cases, random_interleaving, t
 from tests.oracle import Oracle
 from tests.region import cluster_manager
 from tests.tiers import seeds
-from tests.wan import make_regions
+from tests.wan import SMALL_WAN, make_regions
 
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("cross_region_locks"), pytest.mark.timeout(300)]
 
@@ -191,9 +191,17 @@ def test_optimistic_transactions_ask_no_other_region(sessions: Sessions) -> None
         assert sessions.round_trips(sessions.far, sql) == 0
 
 
-def test_the_setting_makes_the_first_conflict_wait(sessions: Sessions) -> None:
-    sessions.far.execute("SET boreal.cross_region_locks = always")
-    sessions.far.execute(f"BEGIN; {ADD}")
+@pytest.mark.parametrize(
+    "start",
+    [
+        "SET boreal.cross_region_locks = always; BEGIN",
+        "BEGIN; DELETE FROM u; SET LOCAL boreal.cross_region_locks = always",
+        "BEGIN; SELECT set_config('boreal.cross_region_locks', 'always', true)",
+    ],
+)
+def test_the_setting_makes_the_first_conflict_wait(sessions: Sessions, start: str) -> None:
+    for sql in [*start.split(";"), ADD]:
+        sessions.far.execute(sql)
     waiting = sessions.blocked(sessions.near, f"{ADD} RETURNING v")
     sessions.far.execute("COMMIT")
     assert waiting.result().fetchall() == [(2,)]
@@ -208,6 +216,22 @@ def test_a_deadlock_has_one_victim(sessions: Sessions, in_one_table: bool) -> No
     second.execute(f"BEGIN; {other}")
     both = sessions.blocked(first, other), sessions.pool.submit(second.execute, ADD)
     assert {type(each.exception()) for each in both} == {errors.DeadlockDetected, type(None)}
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("ddl", ["LOCK t IN EXCLUSIVE MODE", "ALTER TABLE t ADD w int"])
+def test_a_migration_does_not_deadlock_with_a_request_in_transit(
+    cluster: LocalCluster, sessions: Sessions, ddl: str
+) -> None:
+    sessions.near.execute("SELECT FROM t FOR UPDATE")
+    cluster.set_wan(dict.fromkeys(SMALL_WAN, 80_000))
+    try:
+        for _ in range(10):
+            writing = sessions.pool.submit(sessions.far.execute, f"BEGIN; {ADD}; COMMIT")
+            sessions.near.execute(f"SELECT pg_sleep(0.01); BEGIN; {ddl}; UPDATE t SET v = 5; ROLLBACK")
+            writing.result()
+    finally:
+        cluster.set_wan(SMALL_WAN)
 
 
 # ── replay ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -253,6 +277,8 @@ def test_the_loser_of_the_first_conflict_is_replayed(sessions: Sessions, then: s
         f"{ADD}; EXPLAIN ANALYZE DELETE FROM u",
         f"{ADD}; SAVEPOINT s; DELETE FROM u; ROLLBACK TO s; RELEASE s",
         f"{ADD}; SELECT pg_advisory_xact_lock(1)",
+        f"{ADD}; UPDATE u SET v = set_config('app.tenant', '1', true)::int",
+        f"{ADD}; UPDATE u SET v = setval('child_id_seq', 5)",
         f"{ADD}; SELECT repeat('x', 2000000)",
     ],
 )
@@ -263,6 +289,15 @@ def test_a_block_that_cannot_be_repeated_exactly_fails(sessions: Sessions, state
     with pytest.raises(errors.SerializationFailure):
         sessions.far.execute("COMMIT")
     assert value(sessions.far, "SELECT ARRAY[(SELECT sum(v) FROM t), (SELECT count(*) FROM u)]") == [1, 3]
+
+
+def test_a_replay_starts_with_the_same_currval(sessions: Sessions) -> None:
+    draw = "INSERT INTO child DEFAULT VALUES"
+    for sql in (draw, "BEGIN", "UPDATE u SET v = currval('child_id_seq') + lastval()", draw, ADD):
+        sessions.far.execute(sql)
+    sessions.near.execute(ADD)
+    sessions.far.execute("COMMIT")
+    assert value(sessions.near, "SELECT max(v) = 2 * (SELECT min(id) FROM child) FROM u")
 
 
 def test_a_job_stays_locked_during_a_replay(sessions: Sessions) -> None:

@@ -34,8 +34,8 @@ from journal.raft.consensus import Consensus
 from journal.raft.membership import Membership
 from journal.raft.transport import PeerTransport
 from journal.reads.in_flight import InFlight
-from journal.reads.leases import ReadLeases
 from journal.runtime.driver import Driver
+from journal.runtime.leases import ReadLeases
 from journal.runtime.members import Members
 from journal.value_chunks import PIECE, ChunkAssembler
 from storage.mvcc.store import VersionedStore
@@ -580,7 +580,7 @@ MUTANTS: dict[str, Mutant] = {
         "read_index",
         _with("_log", lambda _: SimpleNamespace(durable_index=0)),
     ),
-    "lease_too_long": _of_leases("a holder outstays its lease", ReadLeases, "on_grant", _changed_grant(seconds=1.0), 4),
+    "lease_too_long": _of_leases("a holder exceeds its lease", ReadLeases, "on_grant", _changed_grant(seconds=1.0), 4),
     "returned_lease_is_used": _of_leases(
         "a holder keeps the lease that it has returned", ReadLeases, "give_back", _with("_held_until", lambda _: 0.0)
     ),

@@ -13,7 +13,7 @@ import pytest
 from journal.callbacks import result_of
 from journal.event import Proposal
 from journal.raft.messages import LeaseGrant
-from journal.reads import leases
+from journal.runtime import leases
 from journal.runtime.replica import Replica
 from journal.settings import ReplicaSettings
 from tests.journal.simulated import Loss

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.services.locks.lock_server import LockServer, Peer, RemoteOwner, forget_if_unused
 from frontend.transaction.cross_region_locks import CrossRegionLocks
 from frontend.transaction.lock_leases import Leases, Scope
-from frontend.transaction.locks import KEY_SHARE, LockTable
+from frontend.transaction.locks import KEY_SHARE, LockKey, LockOwner, LockTable
 from frontend.transaction.remote_locks import QUEUES, STRENGTH_MASK, Answer, Release, Requester, Take
 from frontend.transaction.shared_leases import (
     HOLDS,
@@ -100,11 +100,50 @@ class _OwnLink:
         """Do nothing, because the link keeps no record of requests."""
 
 
+class _ClusterTable(LockTable):
+    """A table that keeps conflicting reports, because two regions can lock one row under a shared lease.
+
+    The second transaction to report the row gets it ahead of all waiters, when the first has released it.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._successors: dict[LockKey, dict[LockOwner, int]] = {}
+
+    def replace(self, key: LockKey, transaction: LockOwner, strengths: list[int]) -> None:
+        self._successors.get(key, {}).pop(transaction, None)
+        if isinstance(key, bytes) and strengths and self.blockers(key, transaction, strengths[0]):
+            self._successors.setdefault(key, {})[transaction] = strengths[0]
+            transaction.locked_keys.append(key)
+        super().replace(key, transaction, strengths)
+        self._grant_to_successors(key)
+
+    def release(self, transaction: LockOwner, start: int = 0) -> None:
+        keys = [key for key in transaction.locked_keys[start:] if key in self._successors]
+        for key in keys:
+            self._successors[key].pop(transaction, None)
+        super().release(transaction, start)
+        for key in keys:
+            self._grant_to_successors(key)
+
+    def _is_upgrade(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
+        return transaction in self._successors.get(key, ()) or super()._is_upgrade(key, transaction, strength)
+
+    def _advance(self, key: LockKey) -> None:
+        self._grant_to_successors(key)
+        super()._advance(key)
+
+    def _grant_to_successors(self, key: LockKey) -> None:
+        for owner, strength in self._successors.pop(key, {}).items():
+            if not self.take(key, owner, strength):
+                self._successors.setdefault(key, {})[owner] = strength
+
+
 class ClusterManager(LockServer[Link, Take | Holds | Release | Leases | Membership]):
     """This node's part in the locks between regions: its shared leases, and its table for when it is the manager."""
 
     def __init__(self, region: Region, regional: RegionLocks, monotonic: Callable[[], float]) -> None:
-        super().__init__(region, LockTable(), regional.frontier, monotonic)
+        super().__init__(region, _ClusterTable(), regional.frontier, monotonic)
         self._regional = regional
         self._own_link = _OwnLink(region.label)
         self.leases = SharedLeases(region.name, self._own_link, self.frontier)

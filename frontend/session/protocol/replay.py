@@ -29,6 +29,7 @@ from frontend.session.state.block_state import COMMITTING
 from frontend.session.state.prepared import expand_formats
 from frontend.session.state.replies import command_complete
 from frontend.session.state.runner import Attempt, Placement, Runner
+from frontend.settings.settings import CROSS_REGION_LOCKS
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import Parsed
 from frontend.wire.codec import messages
@@ -106,7 +107,7 @@ class ReplayingRunner(Runner):
 class ReplayingSession(Session):
     """A session that logs the statements of its transaction blocks, and replays them after a conflict."""
 
-    __slots__ = ("_bound", "_log", "_log_bytes", "_log_settings", "_replays_count")
+    __slots__ = ("_bound", "_log", "_log_bytes", "_log_changes", "_replays_count", "_restore_sequences")
 
     runner_class = ReplayingRunner
 
@@ -118,11 +119,18 @@ class ReplayingSession(Session):
         restore: Callable[[Session], None] | None = None,
     ) -> None:
         self._log: list[tuple[str | _Execution, list[bytes]]] = []  # empty if the block cannot be replayed
-        self._log_bytes = self._log_settings = self._replays_count = 0
+        self._log_bytes = self._log_changes = self._replays_count = 0
+        self._restore_sequences: Callable[[], None] = lambda: None  # to their state at the start of the log
         self._bound: tuple[str, _Execution, int] | None = None  # the last portal, and the size of its parameters
         super().__init__(connection, services, login, restore)
         connection.observe_output(self._log_output)
         self.replies.takes_over = self._replay_after_commit
+
+    def _on_change(self, lowered: str, reported: bool) -> None:
+        super()._on_change(lowered, reported)
+        is_always = lowered == CROSS_REGION_LOCKS and self.settings.stored(lowered) == "always"
+        if is_always and self.block.cross_region_locks is not None:
+            self.block.cross_region_locks.stop_sharing()
 
     # ── logging ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -164,11 +172,11 @@ class ReplayingSession(Session):
             prepared := self._prepared.get(body[1 : body.find(0, 1)].decode(errors="replace"))
         ):
             return None
-        before = self._log, len(self._log), self._log_bytes, self._log_settings
+        before = self._log, len(self._log), self._log_bytes, self._log_changes, self._restore_sequences
         self._log_request(_Execution(prepared, body), len(body) + len(prepared.sql))
         reply = super().run_extended_batch(body, described, permitted=permitted)
         if reply is None:
-            self._log, count, self._log_bytes, self._log_settings = before
+            self._log, count, self._log_bytes, self._log_changes, self._restore_sequences = before
             del self._log[count:]
         return reply
 
@@ -182,10 +190,15 @@ class ReplayingSession(Session):
         if request is None:
             self._log = []
         elif transaction is None or not (transaction.must_propose or transaction.assigned_id):
-            self._log, self._log_bytes, self._log_settings = [(request, [])], size, self.settings.version
+            self._log, self._log_bytes, self._log_changes = [(request, [])], size, self._changes_count()
+            self._restore_sequences = self.context.sequences.restorer()
         elif self._log:
             self._log.append((request, []))
             self._log_bytes += size + _ENTRY_BYTES
+
+    def _changes_count(self) -> int:
+        """Count the changes that a replay would not undo. A trigger can make them too."""
+        return self.settings.version + self.settings.custom_version + self.context.sequences.setval_count
 
     def _log_output(self, data: bytes) -> None:
         if self._log:
@@ -240,7 +253,7 @@ class ReplayingSession(Session):
             block.state.in_block
             and bool(self._log)
             and self._replays_count < REPLAYS_MAX
-            and self._log_settings == self.settings.version
+            and self._log_changes == self._changes_count()
             and not (block.savepoints or block.participants.are_enlisted or block.statement.is_nested)
             and all(each is None for each in (block.draft, transaction.schema_checks, self.replies.worker_side))
             and not any(portal.prepared is None or portal.iterator for portal in self.portals.by_name.values())
@@ -257,6 +270,7 @@ class ReplayingSession(Session):
             while True:
                 self._replays_count += 1
                 self.block.statement.restart_transaction()
+                self._restore_sequences()
                 try:
                     for statement, expected in finished:
                         attempt = partial(self._result_of, statement)
@@ -264,7 +278,7 @@ class ReplayingSession(Session):
                             raise _Differs
                         self.block.statement.restorers.clear()
                         yield TICK
-                    if not self._log:  # The notices of the replay have filled it.
+                    if not self._log or self._log_changes != self._changes_count():  # Notices can fill the log.
                         raise _Differs
                     return
                 except (SqlError, Interrupted) as end:

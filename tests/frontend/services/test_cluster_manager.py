@@ -83,6 +83,19 @@ def test_a_node_that_changes_managers_first_keeps_its_locks_for_a_limited_time()
     assert waiting == new == [Answer(1, 1)]
 
 
+def test_a_row_that_two_regions_have_reported_is_locked_until_both_release_it() -> None:
+    for first, second in (("east", "west"), ("west", "east")):
+        for flags in (0, QUEUES):
+            cluster = Cluster()
+            cluster.send("east", HOLDS_ROW)
+            cluster.send("west", HOLDS_ROW)
+            answers = cluster.send("east", Take(2, 0, 0, 0, [(ROW[0], UPDATE | flags)]))
+            cluster.send(first, Release(1, 0))
+            assert Answer(1, 1) not in answers + cluster.send("east", Take(3, 0, 0, 0, [ROW]))
+            cluster.send(second, Release(1, 0))
+            assert (answers if flags else cluster.send("east", Take(3, 0, 0, 0, [ROW]))) == [Answer(1, 1)]
+
+
 def test_a_manager_that_regains_the_role_has_no_old_locks() -> None:
     cluster = Cluster()
     cluster.send("west", HOLDS_ROW, Membership("west", None))

@@ -12,12 +12,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from journal.raft.messages import LeaseGrant, LeaseRecall, LeaseRequest, LeaseReturn
-
-if TYPE_CHECKING:
-    from journal.runtime.core import Core
+from journal.runtime.core import Core
 
 REQUESTS_MAX = 256
 """The number of unanswered requests that a member remembers."""
@@ -103,7 +100,7 @@ class ReadLeases:
         if request.term != consensus.raftCurrentTerm or self._transfer.holding or not consensus.may_answer():
             return
         if name in consensus.holders and request.number < self._granted[name].number:
-            return  # It has been overtaken, and a return with its number must not end the newer lease.
+            return  # A newer request came first, and a return with this number must not end its lease.
         if name in consensus.voters and consensus.is_caught_up(name):
             self._granted = {each: self._granted[each] for each in consensus.holders} | {name: request}
             self._recalled.discard(name)
