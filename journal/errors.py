@@ -14,6 +14,9 @@ There is no third category: any error that is not a deterministic result stops t
 
 from __future__ import annotations
 
+EXTRAS_HINT = "In Boreal's source directory, run `pipx install --force '.[all]'` or `pip install '.[all]'`."
+"""What to do about an optional dependency that is missing."""
+
 
 class BorealError(Exception):
     """Base class of every exception that Boreal raises deliberately."""

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from deploy.server import confinement
-from journal.errors import BorealError
+from journal.errors import EXTRAS_HINT, BorealError
 
 FORMS = "arn:aws:kms:REGION:ACCOUNT:key/ID, vault:MOUNT/NAME or file:/PATH"
 TIMEOUT_SECONDS = 5
@@ -69,9 +69,7 @@ def _library(name: str, extra: str) -> Any:
     try:
         return importlib.import_module(name)
     except ImportError as error:
-        extras = f"'.[backup,{extra}]'"
-        hint = f"In Boreal's source directory, run `pipx install --force {extras}` or `pip install {extras}`."
-        raise EncryptionError(f"this KMS key needs the package {name}", hint) from error
+        raise EncryptionError(f"this KMS key needs the package {name}", EXTRAS_HINT) from error
 
 
 @functools.cache

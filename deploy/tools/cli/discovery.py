@@ -6,8 +6,7 @@ Without a target, the search order is:
 2. the node in ./boreal-data or the cluster in ./boreal-cluster (it is an error if both are running);
 3. the default port, which finds `boreal demo`, and `boreal start` in another working directory.
 
-The variables of `boreal service env` count as a target. Other values of libpq's variables do not, because they may
-describe a PostgreSQL server.
+libpq's variables count as a target if they name a host or a port, except those of a `dsql.env` without a token.
 
 A running node records its address in the control file of its data directory (`deploy.server.admin.api`).
 """
@@ -19,69 +18,35 @@ import os
 import shlex
 import shutil
 import sys
-from dataclasses import dataclass
+from dataclasses import replace
 from pathlib import Path
-from urllib.parse import parse_qsl, unquote, urlsplit
 
 from deploy.server.admin.api import keep_awake, read_control_file
 from deploy.server.config import Config
 from deploy.server.data_directory import holder
 from deploy.tools.cli.errors import CommandError
+from deploy.tools.cli.target import Target, from_parameters, variables_for
 from journal.errors import BorealError
 
 NODE_DIRECTORY = Path(Config().node.data_directory)
 CLUSTER_DIRECTORY = Path("./boreal-cluster")
 INSTALLED_SOCKETS = Path("/run/boreal")
-SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
 START_HINT = (
     "Start a node with `boreal demo`, `boreal start` or `boreal cluster start`. If one is running, change to the "
     "directory in which it was started, or name it with --data DIR or a postgresql:// URL."
 )
-_URL_HINT = "Write postgresql://ROLE@HOST:PORT/DATABASE, optionally followed by ?sslmode=MODE&sslrootcert=FILE."
 _UNTIL_EXIT = contextlib.ExitStack()
 
 
-@dataclass(frozen=True)
-class Target:
-    """The parameters of a connection, named as in libpq.
-
-    Attributes:
-        host: A host name or address or, if it starts with a slash, the directory of a Unix socket.
-        hostaddr: The address to connect to in place of `host`, which TLS still names and verifies.
-        is_guess: True if the port is only the default, so that a PostgreSQL server may be listening there.
-    """
-
-    host: str = Config().ports.pg_host
-    port: int = Config().ports.pg_port
-    user: str = "postgres"
-    database: str = "postgres"
-    password: str = ""
-    sslmode: str = "prefer"
-    sslrootcert: str = ""
-    hostaddr: str = ""
-    is_guess: bool = False
-
-
-def at_host(host: str) -> Target:
-    """Return the defaults for a host. For an endpoint of a dsql profile, libpq's variables give them."""
-    if ".dsql." not in host:
-        return Target(host)
-    port, ca_file = os.environ.get("PGPORT", ""), os.environ.get("PGSSLROOTCERT", "")
-    return Target(
-        host,
-        int(port) if port.isdecimal() and int(port) < 1 << 16 else Target.port,
-        os.environ.get("PGUSER") or Target.user,
-        os.environ.get("PGDATABASE") or Target.database,
-        sslmode=os.environ.get("PGSSLMODE") or Target.sslmode,
-        sslrootcert="" if ca_file == "system" else ca_file,
-        hostaddr=os.environ.get("PGHOSTADDR", ""),
+def without_options(*, is_dsql_only: bool = False) -> Target:
+    """Return the node that libpq's variables name, or else the local one. See `variables_for`."""
+    found = variables_for(
+        os.environ.get("PGHOST", "") if os.environ.get("PGPASSWORD") else "", is_dsql_only=is_dsql_only
     )
-
-
-def from_environment() -> Target | None:
-    """Return the cluster that libpq's variables name, if they have an endpoint and a token."""
-    host = os.environ.get("PGHOST", "")
-    return at_host(host) if ".dsql." in host and os.environ.get("PGPASSWORD") else None
+    if found.keys() & {"host", "hostaddr", "port"}:
+        return replace(from_parameters({}), is_from_variables=".dsql." not in found.get("host", ""))
+    node = local()
+    return replace(from_parameters({}), host=node.host, port=node.port, is_guess=node.is_guess) if found else node
 
 
 def local(node: str | None = None) -> Target:
@@ -154,28 +119,6 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
             "If it is still starting, try again. If it lacks the role frontend, connect to a node that has it.",
         )
     return Target(control.pg_host, control.pg_port)
-
-
-def from_url(url: str) -> Target:
-    """Parse a postgresql:// URL. Raise CommandError, without repeating the password, if it is invalid."""
-    if not url.startswith(("postgresql://", "postgres://")):
-        raise CommandError("the argument is not a postgresql:// URL", _URL_HINT)
-    try:
-        parts = urlsplit(url)
-        default = at_host(unquote(parts.hostname or Target.host))
-        host, port = default.host, parts.port or default.port
-        if not host.startswith("/"):
-            host.encode("idna")
-    except ValueError:
-        raise CommandError("the URL has an invalid host or port", _URL_HINT) from None
-    options = dict(parse_qsl(parts.query))
-    sslmode, sslrootcert = options.pop("sslmode", default.sslmode), options.pop("sslrootcert", default.sslrootcert)
-    if options:
-        raise CommandError(f"the URL parameter {next(iter(options))} is not supported", _URL_HINT)
-    if sslmode not in SSL_MODES:
-        raise CommandError(f"sslmode {sslmode} is not supported", f"Use one of {', '.join(SSL_MODES)}.")
-    user, database = unquote(parts.username or default.user), unquote(parts.path[1:] or default.database)
-    return Target(host, port, user, database, unquote(parts.password or ""), sslmode, sslrootcert, default.hostaddr)
 
 
 def program() -> str:

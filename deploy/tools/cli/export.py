@@ -9,6 +9,7 @@ import click
 
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.sql import connection_options, find_target
+from journal.errors import EXTRAS_HINT
 
 
 @click.command()
@@ -37,7 +38,7 @@ def export(target: str, url: str | None, tables: tuple[str, ...], **connection: 
     Exit status: 0 if all tables were exported; 1 otherwise.
     """
     if find_spec("duckdb") is None:
-        raise CommandError("the export needs DuckDB, which is not installed", "Install the extra boreal-db[analytics].")
+        raise CommandError("the export needs DuckDB, which is not installed", EXTRAS_HINT)
     from pg8000.exceptions import DatabaseError, InterfaceError
 
     from deploy.server.backup.target import open_target

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from importlib.util import find_spec
 from typing import Any
 
 import click
@@ -50,8 +49,8 @@ def import_database(
 
     The command reports what Boreal does not support, copies the schema and the rows into an empty database, and then
     follows the source's changes. Run it again to resume after an interruption. To finish, stop the application's
-    writes and run it with --cut-over, which takes over from a running import. The command needs the extra `import`,
-    and finds the node as `boreal sql` does.
+    writes and run it with --cut-over, which takes over from a running import. The command finds the node as
+    `boreal sql` does, but not through PGHOST and PGPORT, which may describe the source.
 
     Passwords come from ~/.pgpass or PGPASSWORD. A URL may have one only in the variables IMPORT_SOURCE and
     IMPORT_TARGET, which replace SOURCE and --into.
@@ -60,11 +59,6 @@ def import_database(
     """
     if check + cut_over + abort > 1:
         raise click.UsageError("use only one of --check, --cut-over and --abort")
-    if find_spec("psycopg") is None:
-        raise CommandError(
-            "the import needs psycopg, which is not installed",
-            "Install the extra `import`, as in pipx install '.[import]'.",
-        )
     import psycopg
     from psycopg.conninfo import make_conninfo
 
@@ -73,8 +67,21 @@ def import_database(
 
     _refuse_passwords("source", source)
     _refuse_passwords("into", into or "")
-    node = find_target([into] if into else [], **connection)
-    names = ("host", "hostaddr", "port", "user", "password", "sslmode", "sslrootcert")
+    node = find_target([into] if into else [], is_dsql_only=True, **connection)
+    if node.others:
+        raise click.UsageError("name only one host in --into")
+    names: tuple[str, ...] = (
+        "host",
+        "hostaddr",
+        "port",
+        "user",
+        "password",
+        "sslmode",
+        "sslrootcert",
+        "sslcert",
+        "sslkey",
+    )
+    names += ("passfile", "options", "connect_timeout")
     options = run.Options(
         source=source,
         target=make_conninfo("", dbname=node.database, **{name: getattr(node, name) or None for name in names}),

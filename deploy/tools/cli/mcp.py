@@ -18,9 +18,10 @@ from click.core import ParameterSource
 
 from deploy.tools.cli import discovery
 from deploy.tools.cli.access_keys import key_from_environment
-from deploy.tools.cli.discovery import Target
 from deploy.tools.cli.errors import CommandError, NumberRange, describe
 from deploy.tools.cli.options import directory_option, file_option, option, seconds_option
+from deploy.tools.cli.target import Target, from_parameters, parse_url
+from journal.errors import EXTRAS_HINT
 
 if TYPE_CHECKING:
     from deploy.tools.mcp.database import Connect
@@ -96,8 +97,7 @@ def mcp(
     tokens = [] if port is None else _tokens(token_file)
     find = _finder(dsn, iam)
     if importlib.util.find_spec("mcp") is None:
-        hint = "In Boreal's source directory, run `pipx install --force '.[mcp]'` or `pip install '.[mcp]'`."
-        raise CommandError("`boreal mcp` needs the package mcp", hint)
+        raise CommandError("`boreal mcp` needs the package mcp", EXTRAS_HINT)
     from deploy.tools.cli.sql_client import Client
     from deploy.tools.mcp import server
     from deploy.tools.mcp.database import APPLICATION, Call, Database, Failure, ModeNotEnforced
@@ -170,10 +170,10 @@ def _finder(dsn: str | None, iam: bool) -> Callable[[], Target]:
         place = f"{variable('PGUSER', 'admin')}@{variable('PGHOST')}:{variable('PGPORT', '5432')}"
         dsn = f"postgresql://{place}/{variable('PGDATABASE', '')}?sslmode={variable('PGSSLMODE', 'verify-full')}"
     if dsn is None:
-        return lambda: discovery.from_environment() or discovery.local()
+        return discovery.without_options
     if not dsn.startswith(("postgresql://", "postgres://")):
         raise click.UsageError("write DSN as postgresql://ROLE@HOST:PORT/DATABASE")
-    target = discovery.from_url(dsn)
+    target = from_parameters(parse_url(dsn))
     if not iam:
         return lambda: target
     key = key_from_environment()

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, TextIO
 import click
 
 from deploy.tools.cli.backup import key_option, open_backup, progress_bars, restore_point_option
-from deploy.tools.cli.discovery import Target
 from deploy.tools.cli.errors import CommandError, errors_as_json
 from deploy.tools.cli.options import directory_option, json_option, option
 from deploy.tools.cli.sql import run_statements
+from deploy.tools.cli.target import Target
 
 if TYPE_CHECKING:
     from deploy.control.service.client import ServiceClient

@@ -5,19 +5,19 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, BinaryIO, NoReturn, TypeVar
 
 import click
 
 from deploy.tools.cli import discovery
-from deploy.tools.cli.discovery import Target
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.options import directory_option
+from deploy.tools.cli.target import Target, from_parameters, parse_url
 
-_BACKSLASH_MESSAGE = "psql's backslash commands are not supported"
-_BACKSLASH_HINT = "Use psql for them. To list the tables, run: TABLE pg_tables;"
+_BACKSLASH_MESSAGE = "backslash commands work only in the interactive shell"
+_BACKSLASH_HINT = "Run the command in a terminal without SQL, or use psql."
 _CONNECTION_OPTIONS = (
     click.option("-d", "--database", metavar="NAME", help="Database to connect to [default: postgres]."),
     click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1]."),
@@ -47,48 +47,64 @@ def find_target(
     data: Path | None,
     node: str | None,
     socket: Path | None,
+    *,
+    is_dsql_only: bool = False,
 ) -> Target:
-    """Return the node, database and role that the URL arguments and the options name. Raise UsageError on a clash."""
+    """Return the node, database and role that the URL arguments and the options name. Raise UsageError on a clash.
+
+    Args:
+        is_dsql_only: Apply libpq's variables only to a DSQL endpoint, because they may describe another server.
+    """
     has_address = host is not None or port is not None
     if len(urls) + has_address + (socket is not None) + (data is not None or node is not None) > 1:
         raise click.UsageError(
             "name the node in only one way: a URL, --host and --port, --socket, or --data and --node"
         )
-    if urls:
-        target = discovery.from_url(urls[0])
-    elif has_address:
-        target = discovery.at_host(host or discovery.Target.host)
+    if urls or has_address:
+        address = {name: str(value) for name, value in (("host", host), ("port", port)) if value is not None}
+        target = from_parameters(parse_url(urls[0]) if urls else address, is_dsql_only=is_dsql_only)
     elif socket is not None:
         target = discovery.at_socket(socket)
     elif data is not None:
         target = discovery.in_directory(data, node)
     else:
-        target = (discovery.from_environment() if node is None else None) or discovery.local(node)
-    return dataclasses.replace(
-        target, port=port or target.port, user=user or target.user, database=database or target.database
-    )
+        target = discovery.without_options(is_dsql_only=is_dsql_only) if node is None else discovery.local(node)
+    return dataclasses.replace(target, user=user or target.user, database=database or target.database)
 
 
 @click.command()
 @click.argument("arguments", nargs=-1, metavar="[URL] [SQL]")
 @click.option("-c", "--command", "commands", multiple=True, metavar="SQL", help="SQL to run; may be repeated.")
+@click.option("-f", "--file", "script", type=click.File("rb"), metavar="FILE", help="File of SQL statements to run.")
 @connection_options
+@click.option("--csv", "is_csv", is_flag=True, help="Print results as CSV, with a header.")
 @click.option("--plain", is_flag=True, help="Print only rows, with tab-separated values.")
-def sql(arguments: tuple[str, ...], commands: tuple[str, ...], plain: bool, **connection: Any) -> None:
+def sql(
+    arguments: tuple[str, ...],
+    commands: tuple[str, ...],
+    script: BinaryIO | None,
+    is_csv: bool,
+    plain: bool,
+    **connection: Any,
+) -> None:
     """Run SQL on a node, without needing psql.
 
     \b
       boreal sql -c "SELECT now()"
-      boreal sql -d shop < schema.sql
+      boreal sql -d shop -f schema.sql
       boreal sql postgresql://mona@db.example.com:5433/shop -c "TABLE orders"
 
-    Without a URL, --host, --port, --data or --socket, the command uses the cluster whose variables `boreal service env`
-    has set, or else the node that is installed on this host, or else the one that runs in ./boreal-data or
-    ./boreal-cluster, or else the one on port 5433. A password comes from the URL or from PGPASSWORD. For a host name
-    with `.dsql.` in it, libpq's other variables, such as PGHOSTADDR, also apply.
+    Without a URL, --host, --port, --data or --socket, the command uses the node that PGHOST and PGPORT name, or else
+    the one that is installed on this host, or else the one that runs in ./boreal-data or ./boreal-cluster, or else the
+    one on port 5433. libpq's other variables apply too, except with --data, --node and --socket. Those of a dsql.env
+    apply only to DSQL endpoints. A password comes from the URL, PGPASSWORD or ~/.pgpass. Several hosts are tried in
+    order.
 
-    The statements of one -c form one transaction. Without -c, statements are read from standard input and run one at a
-    time. The first error ends the command, unless the input is a terminal.
+    The statements of one -c form one transaction. Those of a file or of standard input run one at a time. The first
+    error ends the command.
+
+    In a terminal and without SQL, the command starts a shell (pgcli) with history, completion and backslash commands.
+    Its settings and history are in ~/.config/boreal.
 
     Exit status: 0 if all statements succeeded; 1 otherwise.
     """
@@ -96,40 +112,29 @@ def sql(arguments: tuple[str, ...], commands: tuple[str, ...], plain: bool, **co
     texts = [each for each in arguments if each not in urls]
     if len(texts) > (0 if commands else 1):
         raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
-    run_statements(find_target(urls, **connection), commands or texts, plain)
+    if (script and (commands or texts)) or (is_csv and plain):
+        raise click.UsageError("use either -c or -f, and either --csv or --plain")
+    run_statements(find_target(urls, **connection), commands or texts, plain, script=script, is_csv=is_csv)
 
 
-def run_statements(target: Target, given: Sequence[str], plain: bool) -> NoReturn:
-    """Run the given SQL, or else that on standard input, print the results, and exit with status 0 or 1."""
+def run_statements(
+    target: Target, given: Sequence[str], plain: bool, *, script: BinaryIO | None = None, is_csv: bool = False
+) -> NoReturn:
+    """Run the given SQL, or else a script, standard input or the shell, and exit with status 0 or 1."""
     from deploy.tools.cli.sql_client import PrintingClient
     from deploy.tools.sql_scripts import statements
 
-    is_interactive = not given and sys.stdin.isatty()
-    has_failed = False
-    with PrintingClient(target, is_plain=plain) as client:
-        lines = _typed_lines(target.database) if is_interactive else (line.decode() for line in sys.stdin.buffer)
-        for text in given or statements(lines):
-            if not is_interactive and text.lstrip().startswith("\\"):
+    if not (given or script or plain or is_csv) and sys.stdin.isatty() and sys.stdout.isatty():
+        from deploy.tools.cli.shell import run_shell
+
+        run_shell(target)
+        sys.exit(0)
+    source = script or sys.stdin.buffer
+    with PrintingClient(target, is_plain=plain, is_csv=is_csv) as client:
+        for text in given or statements(line.decode() for line in source):
+            if text.lstrip().startswith("\\"):
                 raise CommandError(_BACKSLASH_MESSAGE, _BACKSLASH_HINT)
-            copy_data = itertools.takewhile(lambda line: line.rstrip(b"\r\n") != b"\\.", sys.stdin.buffer)
-            has_failed |= not client.execute(text, sys.stdin.buffer if given else copy_data)
-            if has_failed and not is_interactive:
-                break
-    sys.exit(1 if has_failed else 0)
-
-
-def _typed_lines(database: str) -> Iterator[str]:
-    """Prompt for lines until the user quits."""
-    click.echo("End each statement with a semicolon. Ctrl-D quits.")
-    while True:
-        try:
-            line = input(f"{database}=> ")
-        except EOFError:
-            click.echo()
-            return
-        if line.strip() == "\\q":
-            return
-        if line.startswith("\\"):
-            click.echo(f"{_BACKSLASH_MESSAGE}. {_BACKSLASH_HINT}", err=True)
-        else:
-            yield f"{line}\n"
+            copy_data = itertools.takewhile(lambda line: line.rstrip(b"\r\n") != b"\\.", source)
+            if not client.execute(text, source if given else copy_data):
+                sys.exit(1)
+    sys.exit(0)

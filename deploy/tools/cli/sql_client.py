@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import os
+import dataclasses
+import re
 import socket
 import ssl
 import struct
@@ -17,10 +18,10 @@ from pg8000.exceptions import DatabaseError, InterfaceError
 from pg8000.native import Connection
 from rich.cells import cell_len
 
-from deploy.tools.cli.discovery import CLUSTER_DIRECTORY, NODE_DIRECTORY, START_HINT, Target
+from deploy.tools.cli.discovery import CLUSTER_DIRECTORY, NODE_DIRECTORY, START_HINT
 from deploy.tools.cli.errors import CommandError, describe
+from deploy.tools.cli.target import Target
 
-CONNECT_SECONDS_MAX = 15.0
 SYSTEM_PATH = "pg_catalog, pg_temp"
 """The search_path for a command's own statements. Any other may contain functions that another role has planted."""
 _CANCEL_REQUEST = struct.pack("!ii", 16, 80877102)
@@ -34,6 +35,14 @@ _LOGIN_HINTS = {
 """Next steps after a rejected login, by SQLSTATE class."""
 
 
+class PasswordError(CommandError):
+    """Raised when the server rejects the password."""
+
+
+class _Unavailable(CommandError):
+    """Raised when a host cannot take the connection, but another may."""
+
+
 class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotations
     """A connection that returns all values as text. Raises CommandError if it cannot be opened.
 
@@ -44,10 +53,19 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
     def __init__(
         self, target: Target, *, application: str = "boreal sql", parameters: Mapping[str, str] | None = None
     ) -> None:
+        for host, hostaddr, port in target.others:
+            with contextlib.suppress(_Unavailable):  # the last host's error is reported
+                self._connect(target, application, parameters or {})
+                return
+            target = dataclasses.replace(target, host=host, hostaddr=hostaddr, port=port)
+        self._connect(target, application, parameters or {})
+
+    def _connect(self, target: Target, application: str, parameters: Mapping[str, str]) -> None:
         self._target = target
         self._cancel_key = b""
-        place = f"{target.host}, port {target.port}"
-        tls = _tls(target)
+        place = f"{target.host}, port {target.port}{' (from PGHOST and PGPORT)' if target.is_from_variables else ''}"
+        tls, password = _tls(target), target.find_password()
+        options = {"options": target.options} if target.options else {}
         try:
             connected = _open_socket(target)
         except OSError as error:
@@ -56,36 +74,40 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
                     f"found no running node in ./{NODE_DIRECTORY}, in ./{CLUSTER_DIRECTORY} or on port {target.port}",
                     START_HINT,
                 ) from None
-            raise CommandError(f"could not connect to {place}: {error}") from error
+            raise _Unavailable(f"could not connect to {place}: {error}") from error
         try:
             if tls is None:  # pg8000's own fallback would load the system's CAs, which takes 0.1 s, and not use them
                 connected.sendall(_SSL_REQUEST)
                 if connected.recv(1) == b"S":
-                    connected = _unverified_tls().wrap_socket(connected, server_hostname=target.host)
+                    connected = _unverified_tls(target).wrap_socket(connected, server_hostname=target.host)
             super().__init__(
                 target.user,
                 host=target.host,
                 database=target.database,
-                password=target.password or os.environ.get("PGPASSWORD", ""),
-                application_name=application,
+                password=password,
+                application_name=target.application_name or application,
                 # A database's owner can set its encoding, and in some a character would come back as a backslash.
-                startup_params={**(parameters or {}), "client_encoding": "UTF8"},
+                startup_params={**options, **parameters, "client_encoding": "UTF8"},
                 sock=connected,
                 ssl_context=tls or False,
             )
         except DatabaseError as error:
             fields = error.args[0]
             hint = fields.get("H") or _LOGIN_HINTS.get(fields.get("C", "")[:2], "Check the node with `boreal status`.")
-            raise CommandError(f"{place} rejected the login: {fields.get('C')}: {fields.get('M')}", hint) from None
+            kind = {"28P01": PasswordError, "57P03": _Unavailable}.get(fields.get("C"), CommandError)
+            raise kind(f"{place} rejected the login: {fields.get('C')}: {fields.get('M')}", hint) from None
         except ssl.SSLCertVerificationError as error:
             hint = "Check the host name, and the CA's certificate in sslrootcert (for a DSQL endpoint, PGSSLROOTCERT)."
             raise CommandError(f"could not connect to {place}: {error}", hint) from error
         except (InterfaceError, OSError, KeyError, ValueError, struct.error):  # pg8000 does not validate the reply
-            raise CommandError(
+            connected.close()
+            raise _Unavailable(
                 f"the server on {place} did not complete a PostgreSQL login{' over TLS' if tls else ''}",
                 f"Check that this is the node's PostgreSQL port ({Target.port} by default), and check sslmode.",
             ) from None
-        if target.is_guess and "Boreal" not in self.run("SELECT pg_catalog.version()")[0][0]:
+        if (target.is_guess or target.is_from_variables) and "Boreal" not in self.run("SELECT pg_catalog.version()")[0][
+            0
+        ]:
             self.close()
             raise CommandError(f"the server on {place} is not a Boreal node", START_HINT)
         self._usock.settimeout(None)  # statement_timeout and Ctrl-C limit a statement
@@ -125,16 +147,26 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
 
 def _open_socket(target: Target) -> socket.socket:
     if not target.host.startswith("/"):
-        return socket.create_connection((target.hostaddr or target.host, target.port), CONNECT_SECONDS_MAX)
+        return socket.create_connection((target.hostaddr or target.host, target.port), target.connect_timeout or None)
     with socket.socket(socket.AF_UNIX) as connected:
-        connected.settimeout(CONNECT_SECONDS_MAX)
+        connected.settimeout(target.connect_timeout or None)
         connected.connect(f"{target.host}/.s.PGSQL.{target.port}")
         return connected.dup()
 
 
-def _unverified_tls() -> ssl.SSLContext:
+def _unverified_tls(target: Target) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return _with_certificate(context, target)
+
+
+def _with_certificate(context: ssl.SSLContext, target: Target) -> ssl.SSLContext:
+    try:
+        if target.sslcert:
+            context.load_cert_chain(target.sslcert, target.sslkey or None)
+    except OSError as error:
+        hint = "Name PEM files with the client's certificate in sslcert, and its key in sslkey."
+        raise CommandError(f"sslcert {target.sslcert}: {describe(error)}", hint) from None
     return context
 
 
@@ -145,7 +177,7 @@ def _tls(target: Target) -> ssl.SSLContext | bool | None:
     if target.sslmode == "prefer":
         return None
     if target.sslmode == "require" and not target.sslrootcert:
-        return _unverified_tls()
+        return _unverified_tls(target)
     try:
         context = ssl.create_default_context(cafile=target.sslrootcert or None)
     except OSError as error:
@@ -153,7 +185,7 @@ def _tls(target: Target) -> ssl.SSLContext | bool | None:
             f"sslrootcert {target.sslrootcert}: {describe(error)}", "Name a PEM file with the CA's certificate."
         ) from None
     context.check_hostname = target.sslmode == "verify-full"
-    return context
+    return _with_certificate(context, target)
 
 
 class PrintingClient(Client):
@@ -161,10 +193,11 @@ class PrintingClient(Client):
 
     Args:
         is_plain: Print only rows, with tab-separated values.
+        is_csv: Print results as CSV.
     """
 
-    def __init__(self, target: Target, *, is_plain: bool) -> None:
-        self._is_plain = is_plain
+    def __init__(self, target: Target, *, is_plain: bool, is_csv: bool = False) -> None:
+        self._is_plain, self._is_csv = is_plain, is_csv
         self._copy_data: Iterable[bytes] = ()
         super().__init__(target)
         # The handlers are replaced only now, so that the login and its queries print nothing.
@@ -200,6 +233,9 @@ class PrintingClient(Client):
         if self._is_plain:
             for row in rows:
                 click.echo("\t".join(value or "" for value in row))
+        elif columns is not None and self._is_csv:
+            for row in [[column["name"] for column in columns], *rows]:
+                click.echo(",".join(_csv_field(value or "") for value in row), color=True)  # keeps escape characters
         elif columns is not None:
             click.echo(aligned(columns, rows))
         has_tag = columns is None or tag.startswith(("INSERT", "UPDATE", "DELETE", "MERGE"))
@@ -227,6 +263,10 @@ class PrintingClient(Client):
             self._send_message(b"d", chunk)
         self._send_message(b"c", b"")
         self._sock.flush()
+
+
+def _csv_field(value: str) -> str:
+    return '"' + value.replace('"', '""') + '"' if re.search('[,"\r\n]', value) or value == "\\." else value
 
 
 def _report(data: bytes, text: str) -> None:

@@ -11,10 +11,10 @@ from typing import Annotated, Any
 import click
 import msgspec
 
-from deploy.tools.cli.discovery import Target
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.options import file_option
 from deploy.tools.cli.sql import connection_options, find_target
+from deploy.tools.cli.target import Target
 
 HOURS_PER_MONTH = 730
 GIGABYTE = 1 << 30

@@ -29,6 +29,7 @@ from deploy.server.sandbox.local_cluster import LocalCluster
 from deploy.tools.cli import discovery
 from deploy.tools.cli.main import main
 from deploy.tools.cli.reference import all_commands
+from deploy.tools.cli.target import Target
 from tests.deploy.tools.cli.terminal import paste
 
 PYTHON_TEXT = re.compile(r"Traceback|Errno|urlopen|\w+Error|\$\.|`(int|str)`|_ssl\.c|codec|cryptography\.io|unexpected")
@@ -177,7 +178,7 @@ def test_a_demo_that_cannot_start_prints_an_error_and_a_hint(tmp_path: Path) -> 
 
 
 def test_a_failed_search_says_where_it_looked(ports: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(discovery, "local", lambda _: discovery.Target(port=ports["closed"], is_guess=True))
+    monkeypatch.setattr(discovery, "local", lambda: Target(port=ports["closed"], is_guess=True))
     output = failure("sql -c x")
     assert f"in ./boreal-data, in ./boreal-cluster or on port {ports['closed']}" in output
     assert "change to the directory in which it was started" in output

@@ -20,6 +20,7 @@ from deploy.server.data_directory import lock
 from deploy.tools.cli import discovery
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.sql_client import PrintingClient
+from deploy.tools.cli.target import Target, from_parameters
 from deploy.tools.sql_scripts import statements
 from loadtest.postgresql import client
 from tests.deploy.tools.cli.terminal import ROOT, paste
@@ -50,9 +51,12 @@ def sql(server: Server, *arguments: str, given: str = "") -> subprocess.Complete
     return paste(f"{BOREAL} sql --data {server.data} {shlex.join(arguments)}", given=given)
 
 
-def test_a_script_prints_what_psql_prints(server: Server) -> None:
-    expected = paste(f"PGCLIENTENCODING=UTF8 {client('psql')} -X '{server.dsn}'", given=SCRIPT)
-    done = sql(server, given=SCRIPT)
+@pytest.mark.parametrize("options", ["", "-f script.sql --csv"])
+def test_a_script_prints_what_psql_prints(server: Server, tmp_path: Path, options: str) -> None:
+    (tmp_path / "script.sql").write_text(SCRIPT)
+    run = partial(paste, given="" if options else SCRIPT, directory=tmp_path)
+    expected = run(f"PGCLIENTENCODING=UTF8 {client('psql')} -X '{server.dsn}' {options}")
+    done = run(f"{BOREAL} sql --data {server.data} {options}")
     assert (done.returncode, done.stderr, expected.stderr) == (0, "", "")
     assert done.stdout.splitlines() == [line.rstrip() for line in expected.stdout.splitlines()]
 
@@ -77,6 +81,46 @@ def test_a_url_and_its_overrides(server: Server) -> None:
     assert paste(f"{ask} -U postgres -d postgres").stdout == "postgres\tpostgres\n"
 
 
+@pytest.mark.parametrize(
+    ("variables", "arguments"),
+    [
+        ("PGHOST=127.0.0.1 PGPORT={0} PGUSER=lisa PGDATABASE=hers PGAPPNAME=a PGOPTIONS='-c a.b=1'", ""),
+        ("PGHOST=127.0.0.1 PGPORT=1 PGUSER=absent PGDATABASE=hers PGAPPNAME=a", "-p {0} -U lisa"),
+        ("PGUSER=lisa", "'postgresql://127.0.0.1:1,127.0.0.1:{0}/hers?connect_timeout=50&application_name=a'"),
+        ("PGAPPNAME=a", "'postgresql:///hers?host=127.0.0.1&port={0}&user=lisa&options=-c%20a.b%3D1+2'"),
+    ],
+)
+def test_variables_and_urls_mean_the_same_as_in_psql(server: Server, variables: str, arguments: str) -> None:
+    with server.connect() as connection:
+        if not connection.execute("SELECT FROM pg_roles WHERE rolname = 'lisa'").rowcount:
+            connection.execute("CREATE ROLE lisa LOGIN")
+            connection.execute("CREATE DATABASE hers")
+    query = "SELECT user, current_database(), current_setting('application_name'), current_setting('a.b', true)"
+    ours, theirs = [
+        paste(f'{variables} {program} {arguments} --csv -c "{query}"'.format(server.port)).stdout
+        for program in (f"{BOREAL} sql", f"{client('psql')} -X")
+    ]
+    assert ours == theirs
+    assert "lisa,hers,a," in ours
+
+
+def test_variables_that_are_refused_or_meant_for_another_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PGSERVICE", "production")
+    with pytest.raises(CommandError, match="PGSERVICE is not supported"):
+        from_parameters({"host": "db"})
+    assert from_parameters({"host": "db"}, is_dsql_only=True) == Target("db")
+    monkeypatch.setenv("PGHOST", "a.dsql.us-east-1.localhost")
+    assert from_parameters({"host": "db"}) == Target("db")
+
+
+def test_the_password_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PGPASSWORD", raising=False)
+    (path := tmp_path / "pgpass").write_text("db:*:*:other:wrong\nshort\ndb:5433:*:postgres:a\\:b\n*:*:*:*:late\n")
+    for mode, expected in ((0o600, "a:b"), (0o640, "")):
+        path.chmod(mode)
+        assert Target("db", passfile=str(path)).find_password() == expected
+
+
 def test_the_host_and_port_options_of_psql(server: Server) -> None:
     for options in (f"-h 127.0.0.1 -p {server.port}", f"--port {server.port}"):
         assert paste(f"{BOREAL} sql {options} --plain -c 'SELECT 1'").stdout == "1\n"
@@ -85,13 +129,13 @@ def test_the_host_and_port_options_of_psql(server: Server) -> None:
 def test_backslash_commands_are_rejected(server: Server) -> None:
     for done in (sql(server, "-c", r"\dt"), sql(server, given="SELECT 1;\n\\dt\n")):
         assert done.returncode == 1
-        assert done.stderr.startswith("Error: psql's backslash commands are not supported\nHint: ")
+        assert done.stderr.startswith("Error: backslash commands work only in the interactive shell\nHint: ")
 
 
 def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(discovery, "INSTALLED_SOCKETS", tmp_path / "run")
-    assert discovery.local() == discovery.Target("127.0.0.1", 5433, is_guess=True)
+    assert discovery.local() == Target("127.0.0.1", 5433, is_guess=True)
     Path("boreal-data").symlink_to(server.data)
     assert discovery.local().port == server.port
     Path("boreal-cluster").mkdir()
@@ -104,7 +148,7 @@ def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.Mo
 
 
 def test_the_check_of_a_guessed_port_prints_nothing(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
-    with PrintingClient(discovery.Target(port=server.port, is_guess=True), is_plain=True) as guessed:
+    with PrintingClient(Target(port=server.port, is_guess=True), is_plain=True) as guessed:
         assert guessed.execute("SELECT 1", ())
     assert capsys.readouterr().out == "1\n"
 

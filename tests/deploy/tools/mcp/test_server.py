@@ -27,8 +27,8 @@ from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
 from deploy.tools.cli import sql_client
-from deploy.tools.cli.discovery import Target
 from deploy.tools.cli.main import main
+from deploy.tools.cli.target import Target
 from deploy.tools.mcp.database import APPLICATION, Database
 from deploy.tools.mcp.results import RESULT_CHARACTERS_MAX
 from deploy.tools.mcp.server import build
@@ -206,7 +206,7 @@ def test_wrong_options(arguments: list[str], message: str) -> None:
 
 def test_the_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "mcp", None)
-    assert "pip install '.[mcp]'" in CliRunner().invoke(main, ["mcp"]).output
+    assert "pip install '.[all]'" in CliRunner().invoke(main, ["mcp"]).output
 
 
 # ── what an agent may do ──────────────────────────────────────────────────────────────────────────────────────────────

@@ -1,0 +1,137 @@
+"""The parameters of a connection, from a URL, options and libpq's environment variables, in that order."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from deploy.server.config import Config
+from deploy.tools.cli.errors import CommandError
+
+_VARIABLES = {
+    "host": "PGHOST", "hostaddr": "PGHOSTADDR", "port": "PGPORT", "user": "PGUSER", "dbname": "PGDATABASE",
+    "password": "PGPASSWORD", "passfile": "PGPASSFILE", "options": "PGOPTIONS", "application_name": "PGAPPNAME",
+    "connect_timeout": "PGCONNECT_TIMEOUT", "sslmode": "PGSSLMODE", "sslrootcert": "PGSSLROOTCERT",
+    "sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY", "target_session_attrs": "PGTARGETSESSIONATTRS",
+    "channel_binding": "PGCHANNELBINDING", "gssencmode": "PGGSSENCMODE", "service": "PGSERVICE", "sslcrl": "PGSSLCRL",
+    "require_auth": "PGREQUIREAUTH",
+}  # fmt: skip
+_CHOICES = {
+    "sslmode": ("disable", "prefer", "require", "verify-ca", "verify-full"),
+    "target_session_attrs": ("any", "read-write", "primary", "prefer-standby"),  # every node is a primary
+    "channel_binding": ("disable", "prefer"),
+    "gssencmode": ("disable", "prefer"),
+}
+_UNSUPPORTED = ("service", "sslcrl", "require_auth")
+_URL_HINT = "Write postgresql://ROLE@HOST:PORT/DATABASE, optionally followed by ?sslmode=MODE&sslrootcert=FILE."
+
+
+@dataclass(frozen=True)
+class Target:
+    """The parameters of a connection, named as in libpq.
+
+    Attributes:
+        host: A host name or address or, if it starts with a slash, the directory of a Unix socket.
+        hostaddr: The address to connect to in place of `host`, which TLS still names and verifies.
+        is_guess: True if the port is only the default, so that a PostgreSQL server may be listening there.
+        is_from_variables: True if only libpq's variables name the server, which may also be PostgreSQL.
+        connect_timeout: In seconds, for each host. 0 means no limit.
+        others: The (host, hostaddr, port) to try in order if this one is not available.
+    """
+
+    host: str = Config().ports.pg_host
+    port: int = Config().ports.pg_port
+    user: str = "postgres"
+    database: str = "postgres"
+    password: str = ""
+    sslmode: str = "prefer"
+    sslrootcert: str = ""
+    hostaddr: str = ""
+    is_guess: bool = False
+    is_from_variables: bool = False
+    sslcert: str = ""
+    sslkey: str = ""
+    passfile: str = ""
+    options: str = ""
+    application_name: str = ""
+    connect_timeout: int = 15
+    others: tuple[tuple[str, str, int], ...] = ()
+
+    def find_password(self) -> str:
+        """Return the given password, or that in PGPASSWORD, or that in libpq's password file, or ""."""
+        path = Path(self.passfile or os.path.expanduser("~/.pgpass"))
+        password = self.password or os.environ.get("PGPASSWORD", "")
+        if password or not os.access(path, os.R_OK) or not path.is_file() or path.stat().st_mode & 0o077:
+            return password
+        for line in path.read_text("utf-8", "replace").splitlines():
+            fields = re.findall(r"((?:\\.|[^\\:])*):", line + ":")
+            values = [re.sub(r"\\(.)", r"\1", each) for each in fields]
+            wanted = self.host, str(self.port), self.database, self.user
+            if len(fields) > 4 and all(fields[at] == "*" or values[at] == each for at, each in enumerate(wanted)):
+                return values[4]
+        return ""
+
+
+def variables_for(host: str, *, is_dsql_only: bool = False) -> dict[str, str]:
+    """Return the parameters in libpq's variables. Those of a `dsql.env` apply only to a DSQL endpoint."""
+    is_dsql_only |= ".dsql." in os.environ.get("PGHOST", "") or "CLUSTER_ZONE" in os.environ
+    if is_dsql_only and ".dsql." not in host:
+        return {}
+    return {name: value for name, variable in _VARIABLES.items() if (value := os.environ.get(variable))}
+
+
+def parse_url(url: str) -> dict[str, str]:
+    """Return the parameters of a URL. Raise CommandError, without repeating the password, if it is invalid."""
+    from psycopg import ProgrammingError
+    from psycopg.conninfo import conninfo_to_dict
+
+    if not url.startswith(("postgresql://", "postgres://")):
+        raise CommandError("the argument is not a postgresql:// URL", _URL_HINT)
+    try:
+        return {name: str(value) for name, value in conninfo_to_dict(url).items()}
+    except (ProgrammingError, UnicodeError) as error:
+        if unknown := re.search(r'invalid URI query parameter: "(\w+)"', str(error)):
+            raise CommandError(f"the URL parameter {unknown[1]} is not supported", _URL_HINT) from None
+        raise CommandError("the URL is invalid", _URL_HINT) from None
+
+
+def from_parameters(given: Mapping[str, str], *, is_dsql_only: bool = False) -> Target:
+    """Complete libpq's parameters from `variables_for`. Raise CommandError for an invalid or unsupported one."""
+    found = {**variables_for(given.get("host") or os.environ.get("PGHOST", ""), is_dsql_only=is_dsql_only), **given}
+    for name, value in found.items():
+        if name in _UNSUPPORTED or name not in _VARIABLES:
+            source = f"the URL parameter {name}" if name in given else _VARIABLES[name]
+            raise CommandError(f"{source} is not supported", "Remove it, or use psql.")
+        if name in _CHOICES and value not in _CHOICES[name]:
+            raise CommandError(f"{name} {value} is not supported", f"Use one of {', '.join(_CHOICES[name])}.")
+    if not re.fullmatch("[0-9]{1,6}", timeout := found.get("connect_timeout", str(Target.connect_timeout))):
+        raise CommandError(f"connect_timeout {timeout} is invalid", "Give a whole number of seconds.")
+    if found.get("sslrootcert") == "system":
+        found |= {"sslrootcert": "", "sslmode": "verify-full"}
+    (host, hostaddr, port), *others = _addresses(found)
+    texts: dict[str, Any] = {
+        "database" if name == "dbname" else name: value
+        for name, value in found.items()
+        if value and (name == "dbname" or isinstance(getattr(Target, name, None), str))
+    }
+    texts |= {"host": host, "hostaddr": hostaddr}
+    return Target(**texts, port=port, connect_timeout=int(timeout), others=tuple(others))
+
+
+def _addresses(parameters: Mapping[str, str]) -> list[tuple[str, str, int]]:
+    lists = [parameters.get(name, "").split(",") for name in ("host", "hostaddr", "port")]
+    count, found = max(map(len, lists)), []
+    try:
+        for host, address, port in zip(*[each * count if len(each) == 1 else each for each in lists], strict=True):
+            if not 0 < (number := int(port or Target.port)) < 1 << 16:
+                raise ValueError(port)
+            for name in (address,) if host.startswith("/") else (host, address):
+                name.encode("idna")
+            found.append((host or address or Target.host, address, number))
+    except ValueError:
+        raise CommandError("the URL, PGHOST or PGPORT has an invalid host or port", _URL_HINT) from None
+    return found
