@@ -12,7 +12,7 @@ Until its first such request, a transaction uses its region's table as if there 
 
 **SKIP LOCKED** asks for each row. Far from the manager, nearer workers would take each next row of a queue before the
 request arrives. After a refusal, the statement therefore skips the following rows too, asks for the first of them that
-is free, and runs again with that lock.
+is free, and runs again with that lock. While that pays off, later statements on the table begin in this way.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from frontend.transaction.lock_leases import Request, Scope
+from frontend.transaction.lock_leases import Request, Scope, scope_of
 from frontend.transaction.lock_modes import BLOCKS_WRITERS, ROW_EXCLUSIVE
 from frontend.transaction.locks import (
     CLAUSE,
@@ -229,6 +229,10 @@ class CrossRegionLocks(LockTable):
         if strength & SKIPS and key in self._locked:
             return False
         self._become_remote()
+        choices_max = 0 if self._transaction.results_sent else 1 if self._transaction.stays_in_node else CHOICES_MAX
+        may_choose = strength & SKIPS and self._leases.is_manager_distant and self._choices_count < choices_max
+        if may_choose and key not in self._granted and scope_of(key) in self._leases.contended:
+            self._candidates = self._candidates or []
         if strength & SKIPS and self._candidates is not None:
             self._candidates.append((key, strength))
             if len(self._candidates) >= CANDIDATES_MAX:
@@ -236,8 +240,7 @@ class CrossRegionLocks(LockTable):
             return False
         self._confirm_pending()
         if not self._ask([(key, strength | (LISTS_LOCKED if strength & SKIPS else 0))]):
-            choices_max = 0 if self._transaction.results_sent else 1 if self._transaction.stays_in_node else CHOICES_MAX
-            if strength & SKIPS and self._leases.is_manager_distant and self._choices_count < choices_max:
+            if may_choose:
                 self._locked.add(key)  # The answer lists only exclusive locks.
                 self._candidates = []
             return False
@@ -255,6 +258,9 @@ class CrossRegionLocks(LockTable):
         self._recall_for(candidates)
         count = self._await_answer(TAKE_ANY, [(key, request & STRENGTH_MASK) for key, request in candidates])
         self._locked.update([key for key, _ in candidates[:count]])
+        self._leases.contended.discard(scope := scope_of(candidates[0][0]))
+        if count < len(candidates) and self._locked:
+            self._leases.contended.add(scope)
         if count < len(candidates):
             self._choices_count += 1
             self._only_granted.append(candidates[count][0])
@@ -468,7 +474,8 @@ class CrossRegionLocks(LockTable):
         """Send requests, record the granted ones, and call `done` with `Answer.granted_count` from the event loop."""
         if (waits := self._transaction.meter.region_waits) is not None:
             done = waits.timed(LOCK, done)
-        self._open = _OpenRequest(kind, (Take if kind is TAKE else TakeAny)(*self._identity(), requests), done)
+        make = Take if kind is TAKE else partial(TakeAny, snapshot=self._transaction.snapshot)
+        self._open = _OpenRequest(kind, make(*self._identity(), requests), done)
         self._leases.round_trips_count += self._leases.is_manager_distant
         self.request_again()
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from journal.event import Verdict
-from journal.reads.in_flight import Entry
+from journal.reads.in_flight import REFERENCED, Entry
 from storage import waiting
 from storage.encoding.keys import prefix, successor
 from storage.pushdown import Pushdown
@@ -65,6 +65,10 @@ class GuardedStore:
         if last.snapshot is None and (writer := last.owner.last_writer(low, high, last)) is not None:
             self._wait(writer)
         return self._advanced(snapshot)
+
+    def wait_for_references(self, key: bytes, snapshot: int) -> None:
+        """Wait for the commits in flight whose foreign key checks would conflict with FOR UPDATE of a row."""
+        self.covering(REFERENCED + key, REFERENCED + key + b"\0", snapshot)
 
     def _advanced(self, snapshot: int) -> int:
         if (last := self.last) is None:

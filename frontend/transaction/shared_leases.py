@@ -50,6 +50,8 @@ class Holds(msgspec.Struct, array_like=True):
 class TakeAny(Take):
     """Asks for the first of the locks that is free. `Answer.granted_count` is the number of those before it."""
 
+    snapshot: int = 0  # Rows that have been written since come last.
+
 
 class Membership(msgspec.Struct, array_like=True):
     """Says that a node has reported all its locks to this manager, or that it uses another manager from now on.
@@ -112,6 +114,7 @@ class SharedLeases:
     Attributes:
         link: Leads to the cluster's lock manager.
         recalled: The scopes in which locks must be taken there.
+        contended: Those of them in which SKIP LOCKED has last found its first row locked.
         transactions: The node's open READ COMMITTED transactions, by owner number.
         round_trips_count: How often they have awaited an answer from another region.
     """
@@ -120,6 +123,7 @@ class SharedLeases:
         self.link = own_link
         self.frontier = frontier
         self.recalled: set[Scope] = set()
+        self.contended: set[Scope] = set()
         self.transactions: dict[int, SharingTransaction] = {}
         self.round_trips_count = 0
         self._name = name
@@ -145,6 +149,7 @@ class SharedLeases:
         """Use leases again, once this node has applied the commits of the last lock holders."""
         scopes = set(leases.scopes)
         self._returned -= scopes
+        self.contended -= scopes
         self.frontier.when_applied(leases.snapshot, lambda: self.recalled.difference_update(scopes - self._returned))
 
     def use_manager(self, link: Link) -> None:

@@ -19,6 +19,7 @@ from functools import partial
 from frontend.errors import SqlError
 from frontend.transaction import locks as locking
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
+from frontend.transaction.guarded_store import GuardedStore
 from frontend.transaction.limits import disk_errors
 from frontend.transaction.locks import (
     STRENGTH_OF_KIND,
@@ -354,8 +355,11 @@ class Transaction(Reader):
             SqlError: 55P03 in the same situation with NOWAIT.
         """
         lock_manager, request = self.lock_manager, strength
-        if is_clause and lock_manager is not None and lock_manager.spans_regions:
-            request |= locking.CLAUSE | (locking.SKIPS if wait == "skip locked" else 0)
+        if is_clause:
+            if strength == locking.UPDATE and isinstance(self.store, GuardedStore):
+                self.store.wait_for_references(key, self.snapshot)
+            if lock_manager is not None and lock_manager.spans_regions:
+                request |= locking.CLAUSE | (locking.SKIPS if wait == "skip locked" else 0)
         may_wait = wait != "block" and lock_manager is not None and lock_manager.is_partial
         if wait == "block":
             if self.takes_locks:

@@ -22,6 +22,8 @@ ENTRIES_MAX = 2048
 """With more entries in flight, a barrier waits until they have been applied."""
 KEYS_MAX = 1024
 """An entry with more keys counts as writing their whole tables."""
+REFERENCED = b"\xff" * RELATION_BYTES
+"""Precedes the key of a row that an entry locks FOR KEY SHARE, so that plain reads of that row do not wait."""
 
 _UNDECIDED = Verdict(Outcome.NOT_LEADER, reason="the outcome of a commit that changes the data is not known yet")
 

@@ -14,7 +14,7 @@ from journal.event import Block, EntryKind, LockStrength, Outcome, Proposal, Ver
 from journal.histogram import Histogram
 from journal.reads.barriers import ReadBarriers
 from journal.reads.closed_timestamp import ClosedTimestamp
-from journal.reads.in_flight import ENTRIES_MAX, Accept, Entry, ReadCallback
+from journal.reads.in_flight import ENTRIES_MAX, REFERENCED, Accept, Entry, ReadCallback
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
 from journal.runtime.leases import ReadLeases
@@ -137,8 +137,12 @@ class Reads:
             proposals = self._proposals(term, each)
             if any(one.catalog_changes or one.fragments or self.affects_all(one) for one in proposals):
                 self._awaited.append((term, each))
-            # A later writer would conflict with these locks. Those of foreign keys would delay too many readers.
-            locked = [key for one in proposals for key, strength in one.locks if strength != LockStrength.KEY_SHARE]
+            # A later writer would conflict with these locks.
+            locked = [
+                REFERENCED + key if strength == LockStrength.KEY_SHARE else key
+                for one in proposals
+                for key, strength in one.locks
+            ]
             in_flight.add(each, [write[0] for one in proposals for write in one.writes] + locked)
         while self._awaited and self._awaited[0] <= (term, applier.index):
             self._awaited.popleft()

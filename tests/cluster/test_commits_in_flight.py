@@ -16,6 +16,7 @@ import pytest
 
 from deploy.server.sandbox.faults import Delay
 from deploy.server.sandbox.local_cluster import LocalCluster
+from frontend.services.locks.cluster_manager import MOVE_REQUESTS
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("commits_in_flight")]
 
@@ -111,6 +112,9 @@ def regions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         near_dsn, far_dsn = (dsns[cluster.node(name).region] for name in ("n1", "n2"))
         with psycopg.connect(near_dsn, autocommit=True) as near, psycopg.connect(far_dsn, autocommit=True) as far:
             near.execute(SCHEMA)
+            # Attract the lock manager, because the commit would arrive during a round trip for a lock.
+            near.execute(f"CREATE TABLE many AS SELECT generate_series(1, {2 * MOVE_REQUESTS})")
+            near.execute("TABLE many FOR SHARE NOWAIT")
             cluster.set_wan(dict.fromkeys([(0, 1), (0, 2)], Delay(out_us=1000, back_us=60_000)))
             time.sleep(1)
             yield Regions(near, far, itertools.count(2001), request.param != "switched off")
@@ -200,13 +204,14 @@ def test_only_a_read_of_the_written_row_waits_and_the_wait_is_reported(regions: 
 @pytest.mark.parametrize(
     ("far_sql", "level", "near_sql"),
     [
-        ("INSERT INTO child VALUES (9)", LEVELS[0], "SELECT FROM t WHERE id = 9 FOR UPDATE"),
+        *[("INSERT INTO child VALUES (9)", each, "SELECT FROM t WHERE id = 9 FOR UPDATE") for each in LEVELS * 2],
         *[("SELECT FROM t WHERE id = 8 FOR UPDATE", each, "UPDATE t SET v = NULL WHERE id = 8") for each in LEVELS],
         ("UPDATE t SET v = NULL WHERE id = 1999", "SERIALIZABLE", "INSERT INTO child SELECT min(id) FROM t"),
         ("UPDATE t SET v = NULL WHERE id = 1999", LEVELS[0], "SELECT id || repeat('x', 20000) FROM t FOR UPDATE"),
     ],
 )
 def test_no_conflict_with_an_earlier_transaction(regions: Regions, far_sql: str, level: str, near_sql: str) -> None:
+    regions.near.execute("SELECT pg_advisory_lock(3)")  # which prevents a replay
     regions.far.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {far_sql}; COMMIT")
     with regions.near.transaction():
         regions.near.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")

@@ -145,7 +145,7 @@ def test_no_job_is_handed_out_twice(regions: Regions, admin: Connection) -> None
     print(f"{len(handed_out) - len(set(handed_out))} of {len(handed_out)} jobs were handed out twice")
     assert len(handed_out) == len(set(handed_out)) == value(admin, "SELECT 1000 - count(*) FROM jobs")
     assert not load.failures
-    assert min(map(len, load.seconds)) >= load.committed_count / 10
+    assert min(map(len, load.seconds)) >= load.committed_count / 4
 
 
 @pytest.mark.parametrize("region", [0, 1])

@@ -182,6 +182,11 @@ def test_skip_locked_passes_locked_rows_in_two_round_trips(sessions: Sessions, s
     take = "DELETE FROM t WHERE id = (SELECT id FROM t ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)"
     assert sessions.round_trips(sessions.far, take) <= 2
     assert value(sessions.far, "SELECT max(id) FROM t") == 2
+    sessions.far.execute("INSERT INTO t VALUES (4, 0)")
+    assert sessions.round_trips(sessions.far, take) == 1
+    assert value(sessions.far, "SELECT max(id) FROM t") == 2
+    sessions.near.execute("COMMIT")
+    eventually(lambda: sessions.far.execute("SELECT FROM t FOR UPDATE SKIP LOCKED").rowcount == 2)
 
 
 def test_optimistic_transactions_ask_no_other_region(sessions: Sessions) -> None:

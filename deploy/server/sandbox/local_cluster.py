@@ -147,7 +147,9 @@ def parse_wan(text: str, count: int) -> dict[tuple[int, int], Delay]:
     """
     pairs = list(itertools.combinations(range(count), 2))
     delays = [_parse_delay(part) for part in text.split(",")]
-    if len(delays) != len(pairs) or min(map(min, delays)) < 0:
+    if min(map(min, delays)) < 0:
+        raise ClusterError(f"--wan {text}: a delay cannot be negative")
+    if len(delays) != len(pairs):
         shown = ", ".join(f"{first + 1}-{second + 1}" for first, second in pairs)
         raise ClusterError(f"--wan {text}: {len(pairs)} round-trip times are needed, for the pairs {shown}")
     return dict(zip(pairs, delays, strict=True))

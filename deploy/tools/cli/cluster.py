@@ -411,6 +411,8 @@ def cluster_start(
     """
     from deploy.server.sandbox.local_cluster import LocalCluster, parse_wan
 
+    if wan and not (data / "cluster.json").exists():
+        parse_wan(wan, regions)  # before anything is created
     pairs = [each.partition("=") for each in settings]
     if any(not separator for _, separator, _ in pairs):
         raise click.BadParameter("write KEY=VALUE", param_hint="--set")

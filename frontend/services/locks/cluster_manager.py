@@ -17,11 +17,11 @@ rows after `CALM_SECONDS` without a locking clause or a wait between regions.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import count
+from itertools import count, islice, takewhile
 from typing import TYPE_CHECKING, Any
 
 from frontend.services.locks.lock_server import LockServer, Peer, RemoteOwner, forget_if_unused
@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
 CALM_SECONDS = 120.0
 REPORT_SECONDS_MAX = 3.0
+WRITTEN_KEYS_MAX = 4096
 
 MOVE_REQUESTS = 100
 MOVE_SHARE = 0.9
@@ -154,6 +155,7 @@ class ClusterManager(LockServer[Link, Take | Holds | Release | Leases | Membersh
         self._recalls: dict[Scope, _Recall] = {}
         self._needs: dict[tuple[Link, int], list[Scope]] = {}  # `Holds.recalls`, by transaction
         self._set_aside: dict[tuple[Link, int], tuple[Take, Reply]] = {}
+        self._written: deque[tuple[int, bytes]] = deque(maxlen=WRITTEN_KEYS_MAX)  # (snapshot at release, key)
         self._request_counts: Counter[Link] = Counter()
         handlers: dict[Kind[Any, Any], Callable[[Link, Any, Reply], None]] = {
             RECALL: self._on_recall,
@@ -224,7 +226,10 @@ class ClusterManager(LockServer[Link, Take | Holds | Release | Leases | Membersh
     def _answer(self, peer: Peer[Link], message: Take, reply: Reply) -> None:
         owner, requests = _owner_of(peer, message), message.requests
         if isinstance(message, TakeAny):
-            taken = (place for place, (key, request) in enumerate(requests) if self._try(owner, key, request))
+            # A job that has been finished during the request's trip is free, but of no use to the requester.
+            written = {key for _, key in takewhile(lambda each: each[0] > message.snapshot, reversed(self._written))}
+            places = sorted(range(len(requests)), key=lambda place: requests[place][0] in written)
+            taken = (place for place in places if self._try(owner, *requests[place]))
             reply(Answer(self.frontier.snapshot, next(taken, len(requests))))
         else:
             self._take(peer, owner, message, partial(self._note_answer, owner, message, reply))
@@ -262,6 +267,7 @@ class ClusterManager(LockServer[Link, Take | Holds | Release | Leases | Membersh
         lock_count = 0
         if (owner := peer.owners.pop(number, None)) is not None:
             lock_count = len(owner.locked_keys)
+            self._written.extend([(self.frontier.snapshot, key) for key in islice(owner.writes, WRITTEN_KEYS_MAX)])
             self._stop_waiting(owner)
             self._release_all(owner)
         scopes = self._needs.pop((peer.link, number), [])

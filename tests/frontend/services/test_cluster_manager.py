@@ -12,8 +12,8 @@ from typing import Any, cast
 from frontend.services.locks.cluster_manager import CALM_SECONDS, REPORT_SECONDS_MAX, ClusterManager
 from frontend.transaction.lock_leases import Leases
 from frontend.transaction.locks import UPDATE
-from frontend.transaction.remote_locks import QUEUES, Answer, Release, Take
-from frontend.transaction.shared_leases import SHARE, Holds, Membership
+from frontend.transaction.remote_locks import QUEUES, WRITTEN, Answer, Release, Take
+from frontend.transaction.shared_leases import SHARE, Holds, Membership, TakeAny
 from tests.frontend.services.test_lock_manager import OTHER_ROW, ROW, STORAGE, Link, Manager, settle
 
 HOLDS_ROW = Holds(1, 0, 0, 0, [(ROW[0], (UPDATE,))], [], False)
@@ -94,6 +94,14 @@ def test_a_row_that_two_regions_have_reported_is_locked_until_both_release_it() 
             assert Answer(1, 1) not in answers + cluster.send("east", Take(3, 0, 0, 0, [ROW]))
             cluster.send(second, Release(1, 0))
             assert (answers if flags else cluster.send("east", Take(3, 0, 0, 0, [ROW]))) == [Answer(1, 1)]
+
+
+def test_skip_locked_gets_a_row_that_was_written_since_its_snapshot_last() -> None:
+    for snapshot, places in ((0, [1, 0, 2]), (1, [0, 1, 2])):
+        cluster = Cluster()
+        cluster.send("east", Take(1, 0, 0, 0, [(ROW[0], UPDATE | WRITTEN)]), Release(1, 0))
+        requests = [TakeAny(owner, 0, 0, 0, [ROW, OTHER_ROW], snapshot=snapshot) for owner in range(3)]
+        assert [each.granted_count for each in cluster.send("west", *requests)] == places
 
 
 def test_a_manager_that_regains_the_role_has_no_old_locks() -> None:
