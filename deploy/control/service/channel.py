@@ -168,6 +168,8 @@ COUNTERS = {
     "boreal_transactions": "counter",
     "boreal_errors": "counter",
     "boreal_lock_waits": "counter",
+    "boreal_region_wait_seconds": "counter",
+    "boreal_cross_region_lock_round_trips": "counter",
     "boreal_dpus": "counter",
     "boreal_statement_read_bytes": "counter",
     "boreal_statement_written_bytes": "counter",
