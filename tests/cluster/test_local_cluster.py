@@ -55,7 +55,7 @@ def test_wan() -> None:
     links = {(0, 1): (6000, 6000, 0), (0, 2): (30_000, 32_000, 0), (1, 2): (30_000, 30_000, 500)}
     assert parse_wan("12ms, 30ms+32ms,60ms~500us", 3) == links
     for wrong in ("12ms", "12ms,62ms,-60ms", "12ms,62ms,60ms,1ms", "1,1,1~-1"):
-        with pytest.raises(ClusterError, match="1-2, 1-3, 2-3"):
+        with pytest.raises(ClusterError, match="negative" if "-" in wrong else "1-2, 1-3, 2-3"):
             parse_wan(wrong, 3)
 
 

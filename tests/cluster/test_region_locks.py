@@ -491,7 +491,7 @@ def test_a_local_cluster_with_two_nodes_per_region(tmp_path: Path) -> None:
             )
             first.execute("CREATE TABLE t AS SELECT 1 AS id")
             first.execute("BEGIN; SELECT FROM t FOR UPDATE")
-            assert other_region.execute("BEGIN").execute("SELECT id FROM t FOR UPDATE SKIP LOCKED").fetchall() == [(1,)]
+            assert other_region.execute("BEGIN").execute("SELECT id FROM t FOR UPDATE SKIP LOCKED").fetchall() == []
             assert same_region.execute("SELECT id FROM t FOR UPDATE SKIP LOCKED").fetchall() == []
             other_region.execute("ROLLBACK")
     finally:

@@ -46,7 +46,9 @@ def without_options(*, is_dsql_only: bool = False) -> Target:
     if found.keys() & {"host", "hostaddr", "port"}:
         return replace(from_parameters({}), is_from_variables=".dsql." not in found.get("host", ""))
     node = local()
-    return replace(from_parameters({}), host=node.host, port=node.port, is_guess=node.is_guess) if found else node
+    if is_dsql_only or not found:
+        return node
+    return replace(from_parameters({}), host=node.host, port=node.port, is_guess=node.is_guess)
 
 
 def local(node: str | None = None) -> Target:

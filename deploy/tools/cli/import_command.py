@@ -70,21 +70,13 @@ def import_database(
     node = find_target([into] if into else [], is_dsql_only=True, **connection)
     if node.others:
         raise click.UsageError("name only one host in --into")
-    names: tuple[str, ...] = (
-        "host",
-        "hostaddr",
-        "port",
-        "user",
-        "password",
-        "sslmode",
-        "sslrootcert",
-        "sslcert",
-        "sslkey",
-    )
-    names += ("passfile", "options", "connect_timeout")
+    # Empty values are passed too, or libpq would take those of the source from the environment.
+    names = "host", "hostaddr", "port", "user", "sslmode", "sslrootcert", "sslcert", "sslkey", "options"
     options = run.Options(
         source=source,
-        target=make_conninfo("", dbname=node.database, **{name: getattr(node, name) or None for name in names}),
+        target=make_conninfo(
+            "", dbname=node.database, password=node.find_password(), **{name: getattr(node, name) for name in names}
+        ),
         pg_dump=pg_dump,
         batch_bytes=batch_kb * 1024,
         cuts_over=cut_over,

@@ -176,12 +176,12 @@ def _finder(dsn: str | None, iam: bool) -> Callable[[], Target]:
     target = from_parameters(parse_url(dsn))
     if not iam:
         return lambda: target
-    key = key_from_environment()
+    key, ca_file = key_from_environment(), variable("PGSSLROOTCERT", "")
     region = region_of(target.host) or variable("AWS_REGION") or variable("AWS_DEFAULT_REGION") or "us-east-1"
     return lambda: dataclasses.replace(
         target,
         hostaddr=variable("PGHOSTADDR", "") if variable("PGHOST") == target.host else "",
         password=create_token(*key, region, target.host, action_for(target.user), 60),
         sslmode="verify-full" if target.sslmode == "prefer" else target.sslmode,  # a token is sent as it is
-        sslrootcert=target.sslrootcert or variable("PGSSLROOTCERT", ""),
+        sslrootcert=target.sslrootcert or ("" if ca_file == "system" else ca_file),
     )

@@ -1,23 +1,34 @@
-"""The interactive mode of `boreal sql`: pgcli, configured to behave like psql."""
+"""The interactive mode of `boreal sql`: pgcli, configured to behave like psql.
+
+pgcli splits statements and removes their comments with a lexer that is not PostgreSQL's. It would cut off
+`SET a = b # 1 WHERE …` at the operator, so this module replaces that part.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
 import os
+import re
+import shlex
 import ssl
 import tempfile
 import threading
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 import psycopg
+from pgcli import pgbuffer
 from pgcli.main import PGCli
-from pgspecial.main import NO_QUERY
-from prompt_toolkit.application import get_app
+from pgcli.pgexecute import PGExecute
+from pgspecial.main import NO_QUERY, CommandNotFound, PGSpecial
 
 from deploy.tools.cli.sql_client import Client, PasswordError
 from deploy.tools.cli.target import Target
+from deploy.tools.sql_scripts import statements
 
 _HELP = """End each statement with a semicolon. Tab completes, and Ctrl-C cancels.
 \\dt lists the tables, \\d NAME describes one, \\? lists all commands, and \\q quits."""
@@ -39,16 +50,57 @@ log_level = NONE
 """
 
 
+_WORDS = ("help", "exit", "quit", ":q")
+_COPY = re.compile(r"(?is)(?:\s|--[^\n]*+|/\*.*\*/)*+copy\b.*\bstd(in|out)\b")
+_Results = Iterator[tuple[Any, ...]]
+"""pgcli's (title, rows, headers, status), optionally followed by (statement, has succeeded, is a command)."""
+
+
 class _Shell(PGCli):  # type: ignore[misc]  # pgcli has no type annotations
-    """Accepts `help` without a semicolon, as pgcli does `exit`."""
+    def change_db(self, pattern: str, **_: object) -> _Results:
+        """Connect to another database. Unlike pgcli's, a failure is an error, which ends a script."""
+        if len(names := shlex.split(pattern)) > 2:
+            raise psycopg.ProgrammingError(r"\c takes a database and a role. For another host, start another shell.")
+        self.pgexecute.connect(*[None if name == "-" else name for name in names])
+        yield None, None, None, f'You are now connected to "{self.pgexecute.dbname}" as "{self.pgexecute.user}".'
 
-    @property
-    def multi_line(self) -> bool:
-        return self._is_multi_line and get_app().current_buffer.text.strip() != "help"
 
-    @multi_line.setter
-    def multi_line(self, is_on: bool) -> None:
-        self._is_multi_line = is_on
+def _is_complete(text: str) -> bool:
+    return text in _WORDS or list(statements([text, "\n\\"], has_commands=True))[-1] == "\\"
+
+
+def _run(
+    executor: PGExecute,
+    text: str,
+    commands: PGSpecial,
+    format_error: Callable[[Exception], str] | None = None,
+    on_error_resume: bool = False,
+    explain_mode: bool = False,
+) -> _Results:
+    """Do what `PGExecute.run` does, but send each statement as it was written."""
+    for sql in statements(text.splitlines(keepends=True), has_commands=True):
+        try:
+            if sql.startswith("\\") or sql.rstrip(";") in _WORDS:
+                yield from _run_command(executor, commands, sql.rstrip(";"))
+            elif _COPY.match(sql):
+                raise psycopg.ProgrammingError(r"The shell has no COPY with STDIN or STDOUT. Use \copy, or -c.")
+            else:
+                prefix = executor.explain_prefix() if explain_mode else ""
+                yield *executor.execute_normal_sql(prefix + sql), sql, True, False
+        except psycopg.DatabaseError as error:
+            if executor.conn.closed or format_error is None:
+                raise
+            yield None, None, None, format_error(error), sql, False, False
+            if not on_error_resume:
+                return
+
+
+def _run_command(executor: PGExecute, commands: PGSpecial, line: str) -> _Results:
+    try:
+        for result in commands.execute(None if executor.conn.closed else executor.conn.cursor(), line):
+            yield (*result, line, True, True)[:7]
+    except CommandNotFound:
+        raise psycopg.ProgrammingError(rf"There is no command {line.split()[0]}. \? lists the commands.") from None
 
 
 def run_shell(target: Target) -> None:
@@ -75,6 +127,7 @@ def run_shell(target: Target) -> None:
             settings["history_file"] = str(directory / "history")
         shell.pgspecial.register(lambda: [(None, None, None, _HELP)], "help", "help", "Show hints.", NO_QUERY)
         shell.connect(target.database, user=target.user, passwd=target.password, **_parameters(target))
+        shell.pgexecute.run, pgbuffer._is_complete = partial(_run, shell.pgexecute), _is_complete
         threading.excepthook = _report_completion_error
         click.echo(_HELP)
         shell.run_cli()

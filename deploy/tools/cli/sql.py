@@ -14,7 +14,7 @@ import click
 from deploy.tools.cli import discovery
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.options import directory_option
-from deploy.tools.cli.target import Target, from_parameters, parse_url
+from deploy.tools.cli.target import Target, from_parameters, parse_url, warn_of_ignored_variables
 
 _BACKSLASH_MESSAGE = "backslash commands work only in the interactive shell"
 _BACKSLASH_HINT = "Run the command in a terminal without SQL, or use psql."
@@ -60,6 +60,8 @@ def find_target(
         raise click.UsageError(
             "name the node in only one way: a URL, --host and --port, --socket, or --data and --node"
         )
+    if (socket or data or node) and not is_dsql_only:
+        warn_of_ignored_variables("an option names the node")
     if urls or has_address:
         address = {name: str(value) for name, value in (("host", host), ("port", port)) if value is not None}
         target = from_parameters(parse_url(urls[0]) if urls else address, is_dsql_only=is_dsql_only)

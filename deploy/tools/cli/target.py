@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import click
+
 from deploy.server.config import Config
 from deploy.tools.cli.errors import CommandError
 
@@ -18,7 +20,7 @@ _VARIABLES = {
     "connect_timeout": "PGCONNECT_TIMEOUT", "sslmode": "PGSSLMODE", "sslrootcert": "PGSSLROOTCERT",
     "sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY", "target_session_attrs": "PGTARGETSESSIONATTRS",
     "channel_binding": "PGCHANNELBINDING", "gssencmode": "PGGSSENCMODE", "service": "PGSERVICE", "sslcrl": "PGSSLCRL",
-    "require_auth": "PGREQUIREAUTH",
+    "require_auth": "PGREQUIREAUTH", "sslcrldir": "PGSSLCRLDIR", "ssl_min_protocol_version": "PGSSLMINPROTOCOLVERSION",
 }  # fmt: skip
 _CHOICES = {
     "sslmode": ("disable", "prefer", "require", "verify-ca", "verify-full"),
@@ -26,7 +28,7 @@ _CHOICES = {
     "channel_binding": ("disable", "prefer"),
     "gssencmode": ("disable", "prefer"),
 }
-_UNSUPPORTED = ("service", "sslcrl", "require_auth")
+_UNSUPPORTED = ("service", "sslcrl", "sslcrldir", "ssl_min_protocol_version", "require_auth")
 _URL_HINT = "Write postgresql://ROLE@HOST:PORT/DATABASE, optionally followed by ?sslmode=MODE&sslrootcert=FILE."
 
 
@@ -77,11 +79,27 @@ class Target:
 
 
 def variables_for(host: str, *, is_dsql_only: bool = False) -> dict[str, str]:
-    """Return the parameters in libpq's variables. Those of a `dsql.env` apply only to a DSQL endpoint."""
-    is_dsql_only |= ".dsql." in os.environ.get("PGHOST", "") or "CLUSTER_ZONE" in os.environ
-    if is_dsql_only and ".dsql." not in host:
+    """Return the parameters in libpq's variables. Those of a `dsql.env` apply only to a DSQL endpoint.
+
+    Args:
+        is_dsql_only: For any other host, return only the parameters of TLS.
+    """
+    found = {name: value for name, variable in _VARIABLES.items() if (value := os.environ.get(variable))}
+    if ".dsql." in host:
+        return found
+    is_service = os.environ.get("CLUSTER_ZONE", "").startswith("dsql.")
+    if ".dsql." in found["host"] if "host" in found else is_service:
+        warn_of_ignored_variables("they are for a DSQL endpoint, and no endpoint with a token is named")
         return {}
-    return {name: value for name, variable in _VARIABLES.items() if (value := os.environ.get(variable))}
+    if is_service:
+        found.pop("hostaddr", None)
+    return {name: value for name, value in found.items() if name.startswith("ssl") or not is_dsql_only}
+
+
+def warn_of_ignored_variables(reason: str) -> None:
+    """Print a note if variables are set that would make libpq connect differently."""
+    if names := [each for each in ("PGHOST", "PGPORT", "PGUSER", "PGDATABASE", "PGSSLMODE") if os.environ.get(each)]:
+        click.echo(f"Note: ignoring {', '.join(names)}, because {reason}.", err=True)
 
 
 def parse_url(url: str) -> dict[str, str]:
@@ -110,7 +128,12 @@ def from_parameters(given: Mapping[str, str], *, is_dsql_only: bool = False) -> 
             raise CommandError(f"{name} {value} is not supported", f"Use one of {', '.join(_CHOICES[name])}.")
     if not re.fullmatch("[0-9]{1,6}", timeout := found.get("connect_timeout", str(Target.connect_timeout))):
         raise CommandError(f"connect_timeout {timeout} is invalid", "Give a whole number of seconds.")
-    if found.get("sslrootcert") == "system":
+    if not found.get("sslrootcert"):
+        if os.path.isfile(default := os.path.expanduser("~/.postgresql/root.crt")):
+            found["sslrootcert"] = default
+        elif found.get("sslmode") == "verify-ca":  # Every public certificate would pass.
+            raise CommandError("sslmode verify-ca needs sslrootcert", "Name the CA's file, or use verify-full.")
+    elif found["sslrootcert"] == "system":
         found |= {"sslrootcert": "", "sslmode": "verify-full"}
     (host, hostaddr, port), *others = _addresses(found)
     texts: dict[str, Any] = {

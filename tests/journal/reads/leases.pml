@@ -3,6 +3,7 @@
  * Three voters: the leader L, the follower H, which takes read leases, and another follower F. L orders one entry. Any
  * voter may be elected later and commit an entry of its own. Requests, grants and entries may be delayed or lost.
  * Heartbeats arrive at once or never, which is the worst case, because a delay only makes a voter stick for longer.
+ * In elections, F may also stand for three followers of five voters, which are a majority by themselves.
  *
  * Compiling with -DWITHOUT=<rule> removes one rule.
  */
@@ -26,6 +27,7 @@ mtype = {
 #define TICK(left) left = (left -> left - 1 : 0)
 byte until_drift;  /* the clock of H may miss one tick per lease */
 
+bool has_five;
 bool leads = true, is_transferring, is_forced;
 byte sticks_for[3], leader_for;
 
@@ -41,7 +43,7 @@ bool is_visible, is_superseded;  /* some member has applied the entry, or that o
 
 inline heartbeat(voter) {
     sticks_for[voter] = ELECTION;
-    leader_for = ELECTION - RULE(margin_for_voters)
+    leader_for = (has_five && voter == H -> leader_for : ELECTION - RULE(margin_for_voters))
 }
 
 inline tick() {
@@ -49,6 +51,7 @@ inline tick() {
 }
 
 active proctype cluster() {
+    if :: has_five = true :: skip fi;
 end:
     do
     /* Time */
@@ -62,6 +65,7 @@ end:
     :: sticks_for[F] = (RULE(restart_sticks) -> ELECTION : 0)
     :: is_transferring = true
     :: d_step { leads && is_transferring && (!GRANTED || !RULE(transfer_revokes)) -> is_forced = true; leader_for = 0 }
+    :: d_step { has_five && FREE(F) -> is_superseded = true }
     :: d_step { FREE(L) && FREE(F) -> is_superseded = true; leads = false }
     :: d_step { FREE(H) && FREE(L) -> is_superseded = true; leads = false; held_for = 0; age = NONE }
     :: d_step { FREE(H) && FREE(F) -> is_superseded = true; held_for = 0; age = NONE }

@@ -32,7 +32,13 @@ class Terminal:
         self.process = pexpect.spawn(
             sys.executable,
             ["-m", "deploy.cli", "sql", *arguments],
-            env={**foreign_environment(), "TERM": "xterm", "XDG_CONFIG_HOME": str(home), "PROMPT_TOOLKIT_NO_CPR": "1"},
+            env={
+                **foreign_environment(),
+                "TERM": "xterm",
+                "PAGER": "cat",
+                "XDG_CONFIG_HOME": str(home),
+                "PROMPT_TOOLKIT_NO_CPR": "1",
+            },
             dimensions=(200, 120),
             timeout=100,
             preexec_fn=partial(signal.signal, signal.SIGINT, signal.SIG_DFL),  # A background job ignores it.
@@ -79,7 +85,7 @@ def server() -> Iterator[Server]:
 
 
 def wait_until_active(server: Server, query: str) -> None:
-    running = "SELECT FROM pg_stat_activity WHERE state = 'active' AND query = %s"
+    running = "SELECT FROM pg_stat_activity WHERE state = 'active' AND query LIKE %s"
     with server.connect() as connection:
         while not connection.execute(running, [query]).rowcount:
             time.sleep(0.05)
@@ -98,7 +104,7 @@ def test_a_session(server: Server, tmp_path: Path) -> None:
     shell.type("DELETE FROM \r", "\n-+ ")
     shell.type(CTRL_C, r"=\*> ")
     shell.type("SELECT pg_sleep(1000);\r", ";\n")
-    wait_until_active(server, "SELECT pg_sleep(1000)")
+    wait_until_active(server, "SELECT pg_sleep(1000)%")
     shell.type(CTRL_C, "=!> ")
     shell.type("ROLLBACK TO s; COMMIT;\r", "COMMIT\npostgres=> ")
     shell.type("SELECT id + 1 FROM products;\r", "42.*=> ")
@@ -110,6 +116,26 @@ def test_a_session(server: Server, tmp_path: Path) -> None:
     shell.repeat(UP, "=> (SELECT|ROLLBACK|BEGIN).*;")
     shell.type(CTRL_C, "=> ")
     shell.quit("exit\r")
+
+
+def test_statements_are_sent_as_written_and_to_the_named_database(server: Server, tmp_path: Path) -> None:
+    (tmp_path / "good").write_text('CREATE DATABASE "Shop";\n-- next\n\\c "Shop"\nCREATE TABLE t ();')
+    (tmp_path / "bad").write_text("\\c absent\nDROP TABLE t;")
+    shell = Terminal(tmp_path, "--data", str(server.data))
+    shell.type("", "=> ")
+    for line, expected in (
+        ("SELECT 800 # 1;", "801"),
+        ("/* /* */ SELECT 1 / 0; -- */ SELECT 800 + 2; -- the end", "802"),
+        ("SELECT 800 + length($$  \r$$);", "803"),
+        (r"SELECT 800 + length('\' || '-- ');", "804"),
+        ("/* a */ COPY products TO STDOUT;", "has no COPY"),
+        (r"\absent", "no command"),
+        (rf"\i {tmp_path}/good", "CREATE TABLE\nShop"),
+        (rf"\i {tmp_path}/bad", "connection failed"),
+        ("SELECT 805 + 1 + count(*) FROM t;", "806"),
+    ):
+        shell.type(line + "\r", expected + ".*=> ")
+    shell.quit("quit\r")
 
 
 def test_a_statement_that_lost_its_connection_is_not_repeated(server: Server, tmp_path: Path) -> None:

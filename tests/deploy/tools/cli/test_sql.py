@@ -113,6 +113,27 @@ def test_variables_that_are_refused_or_meant_for_another_server(monkeypatch: pyt
     assert from_parameters({"host": "db"}) == Target("db")
 
 
+@pytest.mark.parametrize(
+    ("variables", "is_followed"),
+    [
+        ({"CLUSTER_ZONE": "us-central1-a"}, True),
+        ({"CLUSTER_ZONE": "dsql.us-east-1.localhost", "PGHOSTADDR": "127.0.0.1", "PGHOST": "db"}, True),
+        ({"CLUSTER_ZONE": "dsql.us-east-1.localhost", "PGHOSTADDR": "127.0.0.1"}, False),
+    ],
+)
+def test_tls_is_never_silently_weaker(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], variables: dict[str, str], is_followed: bool
+) -> None:
+    for name, value in (variables | {"PGSSLMODE": "verify-full", "HOME": "/absent"}).items():
+        monkeypatch.setenv(name, value)
+    for is_dsql_only in (False, True):
+        found = from_parameters({"host": "db"}, is_dsql_only=is_dsql_only)
+        assert found == Target("db", sslmode="verify-full" if is_followed else "prefer")
+        assert ("PGSSLMODE" in capsys.readouterr().err) != is_followed
+    with pytest.raises(CommandError, match="needs sslrootcert"):
+        from_parameters({"sslmode": "verify-ca"})
+
+
 def test_the_password_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PGPASSWORD", raising=False)
     (path := tmp_path / "pgpass").write_text("db:*:*:other:wrong\nshort\ndb:5433:*:postgres:a\\:b\n*:*:*:*:late\n")
