@@ -42,7 +42,7 @@ from typing import Any, NamedTuple
 import msgspec
 from rocksdict import Cache, WriteBatch
 
-from journal.errors import CorruptData
+from journal.errors import CorruptData, NodeFatal
 from journal.event import JOURNAL_ONLY, Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.databases import Catalogs
@@ -167,6 +167,7 @@ class StorageView:
         self.files = ViewFiles(path, block_cache or new_block_cache(cache_bytes // 2), write_buffer_bytes)
         database = self.files.database
         partial_format = TEMPORARY_FORMAT if is_temporary else PARTIAL_FORMAT
+        self._failure: NodeFatal | None = None
         self._waiting: list[Event] = []  # applied but not yet written to RocksDB
         self._waiting_writes = 0
         self._waiting_records: list[tuple[bytes, bytes]] = []  # bookkeeping records for those events
@@ -235,8 +236,8 @@ class StorageView:
         return self.history.newest
 
     def _write_waiting(self) -> None:
-        if not self._waiting:
-            return
+        if self._failure:
+            raise self._failure.with_traceback(None)
         batch = WriteBatch(raw_mode=True)
         put = batch.put
         for event in self._waiting:
@@ -261,8 +262,16 @@ class StorageView:
             put(key, value)
         self._sizes.note(runs)
         self._sizes.save(batch, META_KEY, _encode(self.frontier))
-        self._waiting, self._waiting_writes, self._waiting_records = [], 0, []
-        write_batch(self.files.database, batch)
+        try:
+            write_batch(self.files.database, batch)
+            self._waiting = []
+            self._waiting_records = []
+            self._waiting_writes = 0
+        except NodeFatal as error:
+            # The frontier and the counts include these events. Even if the caller carries on, and RocksDB recovers,
+            # nothing may be read or written without them.
+            self._failure = error
+            raise
 
     # ── applying events ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -321,7 +330,7 @@ class StorageView:
             if self._later is None or waiting >= _WAITING_WRITES_MAX:
                 self._write_waiting()
             elif before <= _WAITING_WRITES:
-                self._later(self._write_waiting)
+                self._later(self.written_database)
         self._events_since_flush += len(events)
         if self._events_since_flush >= FLUSH_EVENTS:
             self._flush(wait=False)
@@ -461,7 +470,7 @@ class StorageView:
         Args:
             limit: Commit timestamp (µs). Only versions invisible to every snapshot at or after it are moved.
         """
-        self._write_waiting()
+        self.written_database()
         writes = self.garbage.archive(limit, keys_max)
         if not writes:
             return False
@@ -480,7 +489,7 @@ class StorageView:
         Returns:
             The number of keys and dropped key ranges processed. 0 means that no work is left.
         """
-        self._write_waiting()
+        self.written_database()
         done = self.garbage.collect(horizon, keys_max)
         if done:
             self.store.release()

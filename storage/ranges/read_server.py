@@ -22,7 +22,7 @@ from zlib import crc32
 import msgspec
 
 from journal.channel import Channel, Endpoint, Kind, Reply, encode
-from journal.errors import CorruptData
+from journal.errors import NodeFatal
 from storage.cache.column_pages import ColumnScan, RowScan, columns_of, size_of
 from storage.cache.pages import AFTER_VERSIONS, PAGE_ROWS, pack, unpack
 from storage.encoding import keys
@@ -110,7 +110,7 @@ class Replicas(Protocol):
     def note_read(self, view: StorageView, key: bytes, rows: int) -> None:
         """Count a request that has read this many rows, beginning at `key`, toward the load of a storage view."""
 
-    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+    def report_damage(self, view: StorageView, error: NodeFatal) -> None:
         """Replace a storage view that a read has found to be damaged."""
 
 
@@ -198,7 +198,7 @@ class ReadServer:
             return
         try:
             answer = BUSY if channel.unsent_bytes > UNSENT_BYTES_MAX else read(request)
-        except CorruptData as error:
+        except NodeFatal as error:
             assert self._admitted is not None
             self._replicas.report_damage(self._admitted, error)
             answer = DAMAGED

@@ -231,9 +231,12 @@ class StorageNode:
         if (replica := self._replicas.get(view)) is not None:
             replica.load.note_writes(events)
 
-    def report_damage(self, view: StorageView, error: CorruptData) -> None:
-        """Close a view in which a read has found damage, and replace it."""
-        self._on_error(view, error)
+    def report_damage(self, view: StorageView, error: NodeFatal) -> None:
+        """Close a view in which a read has found damage, and replace it. Stop the node if a write has failed."""
+        if isinstance(error, CorruptData) or (view in self._replicas and self._replicas[view].is_expendable):
+            self._on_error(view, error)
+        else:
+            self._lifetime.fail(error)
 
     @property
     def room_bytes(self) -> int:

@@ -389,3 +389,27 @@ def test_an_index_is_collected_if_one_batch_creates_its_table_and_drops_it(tmp_p
         pass
     assert [value for stored, value in contents(view) if stored >= PREFIX] == [b"row"]
     view.close()
+
+
+def test_a_view_that_failed_to_write_never_goes_on_without_those_events(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A backup or a split survives the error, and the disk may have room again later."""
+
+    def fail(*_: object) -> None:
+        raise NodeFatal("No space left on device")
+
+    view, events = StorageView(tmp_path), events_of([{0: b"a"}, {0: b"b"}, {1: b"c"}])
+    view.apply(events[:1])
+    view.flush()
+    view.apply(events[1:2])
+    with monkeypatch.context() as patch, pytest.raises(NodeFatal):
+        patch.setattr("storage.view.write_batch", fail)
+        view.flush()
+    view.apply(events[2:])
+    for use in (lambda: view.store.scan(PREFIX, END, view.snapshot).fetch(9), view.flush, view.close):
+        with pytest.raises(NodeFatal, match="No space"):
+            use()
+    view = StorageView(tmp_path)
+    assert view.frontier.position == 1
+    view.close()

@@ -12,6 +12,7 @@ from deploy.server.node.context import NodeContext
 from deploy.server.node.local_gateway_messages import process_name
 from deploy.server.node.readiness import Readiness
 from journal.channel import Kind
+from journal.errors import NodeFatal
 from journal.runtime.report import ClusterStatus
 from storage.maintenance import maintain
 from storage.store import NEWEST
@@ -19,7 +20,6 @@ from storage.store import NEWEST
 if TYPE_CHECKING:
     from deploy.server.monitoring.status import NodeStatus
     from journal.channel import Endpoint
-    from journal.errors import CorruptData
     from journal.event import Verdict, Write
     from journal.reads.barriers import ReadCallback
     from journal.runtime.lifecycle import Lifetime
@@ -96,7 +96,7 @@ class JournalPart(ABC):
             if failure:
                 logger.warning("could not free the node numbers of local gateways that have ended: %s", failure)
 
-    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+    def report_damage(self, view: StorageView, error: NodeFatal) -> None:
         """Replace a damaged view if the node can do so while it runs. Otherwise raise the error."""
         raise error
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Hashable, Sequence
 from deploy.server.node.journal_part import JournalPart
 from deploy.server.node.local_gateway_messages import SharedMemory
 from journal.configuration import Peer
-from journal.errors import CorruptData
+from journal.errors import NodeFatal
 from journal.event import Event
 from storage.ranges.range_map import END_KEY, FIRST_KEY, KeyRange, RangeMap, RangeReplica, StorageNodeRecord
 from storage.ranges.read_server import ReadServer
@@ -59,7 +59,7 @@ class WholeView:
     def note_read(self, view: StorageView, key: bytes, rows: int) -> None:
         """Do nothing, because the only range is never split or moved."""
 
-    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+    def report_damage(self, view: StorageView, error: NodeFatal) -> None:
         """Stop the node, whose next start rebuilds the storage view."""
         self._fail(error)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.client import Client, write_behind
-from journal.errors import CorruptData
+from journal.errors import NodeFatal
 from storage.ranges.range_map import StorageNodeRecord
 from storage.ranges.read_server import ReadServer
 from storage.ranges.storage_node import StorageLimits, StorageNode
@@ -76,7 +76,7 @@ class StoragePart(Client):
         """Return the views of this node's replicas."""
         return list(self.storage.views)
 
-    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+    def report_damage(self, view: StorageView, error: NodeFatal) -> None:
         """Copy a damaged range again. Raise the error if it concerns the system view."""
         self.storage.report_damage(view, error)
 

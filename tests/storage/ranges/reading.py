@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from journal.channel import Channel, Endpoint, Reply
-from journal.errors import CorruptData
+from journal.errors import NodeFatal
 from journal.event import Event, Write, WriteKind
 from journal.runtime.host import real_environment
 from loadtest.target import free_port
@@ -85,7 +85,7 @@ class Node:
     def note_read(self, view: StorageView, key: bytes, rows: int) -> None:
         pass
 
-    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+    def report_damage(self, view: StorageView, error: NodeFatal) -> None:
         self.drop(view)
 
     def build(self, low: bytes, high: bytes) -> None:
