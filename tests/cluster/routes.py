@@ -20,6 +20,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from statistics import mode
 from typing import NamedTuple
 
 import psycopg
@@ -148,8 +149,16 @@ def measure() -> list[Route]:
 
 
 def _common(statement: str, node: str, rounds: list[list[Call]]) -> Route:
-    """Return the route of the calls common to all rounds, in the order of the shortest round."""
+    """Return the route of the calls common to all rounds, in the order of the shortest usual round.
+
+    A round is unusual if the gateway's calls have another order, for example because a read lease has lapsed.
+    """
     always = set.intersection(*[set(calls) for calls in rounds])
+    orders = [
+        tuple(dict.fromkeys(each for each in calls if each in always and each[0].startswith("frontend")))
+        for calls in rounds
+    ]
+    rounds = [calls for calls, order in zip(rounds, orders, strict=True) if order == mode(orders)]
     shortest = [call for call in min(rounds, key=len) if call in always and "<module>" not in call[1]]
     entries: dict[str, str] = {}
     for file, function in shortest:

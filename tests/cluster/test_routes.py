@@ -37,6 +37,7 @@ def test_every_documented_function_exists() -> None:
 @pytest.mark.release
 def test_code_path_outside_the_journal_matches_the_document() -> None:
     def outside(text: str) -> list[tuple[str, str]]:
-        return [call for call in shown(text) if call[0].startswith(("frontend", "storage"))]
+        at_client = text.split("as executed by")[1]  # The leader may apply the commit after the trace has ended.
+        return [call for call in shown(at_client) if call[0].startswith(("frontend", "storage"))]
 
     assert outside(as_text(measure())) == outside(documented()), "run `python -m tests.cluster.routes --write`"
