@@ -6,7 +6,8 @@ sequence of states. Snapshot isolation holds if:
 
 1. **No overlap**: if two events access a key in conflicting ways, the later one's snapshot contains the earlier one.
 2. **Snapshot reads**: every read returned the result of replaying the journal up to the snapshot and applying the
-   transaction's own writes. This includes aborted transactions, which are also guaranteed a snapshot.
+   transaction's own writes. This includes aborted transactions, which are also guaranteed a snapshot. Under
+   READ COMMITTED, that does not hold for the keys that they wrote.
 3. **Faithful events**: every acknowledged transaction with writes is in the journal exactly once, with the
    contents that its operations produce. No aborted transaction is in the journal.
 4. **Journal integrity**: positions are consecutive, timestamps increase and hashes chain (`chain.check_chain`).
@@ -279,8 +280,13 @@ class _Proof:
     def _check_reads(self, index: int, content: Mapping[Key, Content]) -> dict[Key, Content]:
         """Replay a transaction on its snapshot, verify its reads, and return the final contents it wrote."""
         written: dict[Key, Content] = {}
-        for operation in self._transactions[index].operations:
-            key = operation.key
+        transaction, lost = self._transactions[index], set()
+        if transaction.isolation is Isolation.READ_COMMITTED and index not in self._event_of:
+            # Its last statement may have waited for the commit in flight that conflicts with an earlier one's write.
+            lost = {each.key for each in transaction.operations if isinstance(each, Append | Write)}
+        for operation in transaction.operations:
+            if (key := operation.key) in lost:
+                continue
             now = written[key] if key in written else content.get(key)
             match operation:
                 case Append(_, value):
