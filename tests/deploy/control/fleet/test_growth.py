@@ -51,6 +51,11 @@ class Shop:
     def fill(self) -> None:
         self.run("CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 2600) g")
 
+    def drop_bulk(self) -> None:
+        """Undo `fill`, and keep the cluster awake until it has noticed. A sleeping cluster does not shrink."""
+        self.run("DROP TABLE bulk")
+        self.wait("shrinking", lambda: self.run("SELECT 1") and not self.extras("storage"))
+
     def extras(self, role: str = "", state: str = "member") -> list[Node]:
         nodes = [node for each in self.fleet.status().placements for node in each.extras]
         return [node for node in nodes if not role or (node.slot.role, node.state) == (role, state)]
@@ -130,7 +135,7 @@ def test_rising_and_falling_load(tmp_path: Path) -> None:
         fleet.sleep()
         assert len(shop.extras("storage")) == 3
         assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
-        shop.run("DROP TABLE bulk")
+        shop.drop_bulk()
         shop.check_shrunk()
 
 
@@ -209,7 +214,7 @@ def test_faults_of_a_grown_cluster(tmp_path: Path) -> None:
         shop.wait("replaced after a loss", lambda: is_replaced(lost))
         fleet.settle()
         assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
-        shop.run("DROP TABLE bulk")
+        shop.drop_bulk()
         shop.check_shrunk()
 
 
