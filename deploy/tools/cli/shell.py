@@ -51,7 +51,7 @@ log_level = NONE
 
 
 _WORDS = ("help", "exit", "quit", ":q")
-_COPY = re.compile(r"(?is)(?:\s|--[^\n]*+|/\*.*\*/)*+copy\b.*\bstd(in|out)\b")
+_COPY = re.compile(r"(?is)(?>\s|--[^\n]*+|/\*.*\*/)*+copy\b.*\bstd(in|out)\b")
 _Results = Iterator[tuple[Any, ...]]
 """pgcli's (title, rows, headers, status), optionally followed by (statement, has succeeded, is a command)."""
 
