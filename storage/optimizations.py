@@ -208,6 +208,8 @@ class Switches:
             has reached the journal position that the main process keeps in shared memory.
         waits_by_key: a statement waits only for those commits in flight between regions that write what it reads. They
             change no definitions, and the session has no open cursor.
+        busy_queues: SKIP LOCKED asks for any of several rows without trying the first alone. The lock manager is in
+            another region, and the table's first row was locked the last time.
     """
 
     # Planner rewrites
@@ -328,6 +330,7 @@ class Switches:
     password_cache: bool = True
     shared_position: bool = True
     waits_by_key: bool = True
+    busy_queues: bool = True
 
 
 ENABLED = Switches()

@@ -73,6 +73,7 @@ from frontend.transaction.shared_leases import (
 )
 from journal.event import FIRST_TABLE, RELATION_BYTES
 from storage.catalog.objects import Table
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
@@ -259,7 +260,7 @@ class CrossRegionLocks(LockTable):
         count = self._await_answer(TAKE_ANY, [(key, request & STRENGTH_MASK) for key, request in candidates])
         self._locked.update([key for key, _ in candidates[:count]])
         self._leases.contended.discard(scope := scope_of(candidates[0][0]))
-        if count < len(candidates) and self._locked:
+        if count < len(candidates) and self._locked and ENABLED.busy_queues:
             self._leases.contended.add(scope)
         if count < len(candidates):
             self._choices_count += 1

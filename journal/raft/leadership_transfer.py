@@ -18,7 +18,8 @@ get the leadership back until its disk has been healthy for `_RECOVERED_SECONDS`
 (`journal.runtime.leases`).
 
 **Large transactions** fail when the leader changes, and bulk loading is itself what makes a disk slow. An automatic
-transfer therefore waits up to `_LARGE_SECONDS_MAX` for large transactions in progress.
+transfer therefore waits up to `_LARGE_SECONDS_MAX` for large transactions in progress. A witness does not wait: it has
+just been elected, so it finds only the remains of transactions that the election has interrupted.
 """
 
 from __future__ import annotations
@@ -157,7 +158,8 @@ class Transfer:
 
     def _waits(self, now: float) -> bool:
         """Check whether an automatic transfer should keep waiting for large transactions."""
-        self._waits_since = (self._waits_since or now) if self._has_large() else 0.0
+        may_wait = self._has_large() and not self._consensus.is_witness
+        self._waits_since = (self._waits_since or now) if may_wait else 0.0
         return self._waits_since > 0 and now - self._waits_since < _LARGE_SECONDS_MAX
 
     def _compare_disks(self, now: float) -> str:

@@ -198,7 +198,8 @@ class Applier:
                     self.answer([*callbacks, *self._forwarder.take(txid)], verdict)
                 else:
                     self._large = (parts, callbacks, verdict, txid)
-                    self._continue_large()
+                    # Its first step may be its last, which applies the next entries. `apply` is not reentrant.
+                    self._lifetime.soon(self._continue_large)
             elif content.proposals:
                 verdicts = machine.apply(index, content.timestamp, content.proposals)
                 self._clock.observe(machine.frontier.commit_ts)

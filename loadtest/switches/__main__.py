@@ -191,6 +191,20 @@ def leader_latency_ms(workload: Workload, off: str) -> float:
             return (time.perf_counter() - began) * 1000 / count
 
 
+def queue_latency_ms(workload: Workload, off: str) -> float:
+    """Return the mean latency of the operation in both regions of a new cluster, while the first row is locked."""
+    with Regions({"optimizations_off": json.dumps(off.split())}) as regions, ExitStack() as stack:
+        make_tables(regions)
+        stack.enter_context(regions.connect("n1")).execute("BEGIN; SELECT FROM load ORDER BY id LIMIT 1 FOR UPDATE")
+        sides, count = [Side(regions.nodes[name].target) for name in ("n1", "n2")], 400
+        for session in [session for side in sides for session in side.sessions.values()]:
+            stack.enter_context(session)
+        began = time.perf_counter()
+        for number in range(count):
+            workload.operation(sides[number % 2], Random(number))
+        return (time.perf_counter() - began) * 1000 / count
+
+
 def compare_clusters(name: str, workload: Workload, size: tuple[int, int]) -> Result:
     """Run a workload on a cluster with one switch off, and on one with all switches on."""
     off, on = (member_output_kb(workload, *size, each) for each in (name, ""))
@@ -257,7 +271,8 @@ def main() -> None:
                 record(f"{compare_clusters(name, WORKLOADS[name], size).row(name)} {commit} |")
             elif WORKLOADS[name].measure == "latency":
                 names.remove(name)
-                slow, fast = (leader_latency_ms(WORKLOADS[name], each) for each in (name, ""))
+                latency_ms = queue_latency_ms if name == "busy_queues" else leader_latency_ms
+                slow, fast = (latency_ms(WORKLOADS[name], each) for each in (name, ""))
                 record(f"{Result(WORKLOADS[name], slow, fast, slow / fast).row(name)} {commit} |")
         if not names:
             return

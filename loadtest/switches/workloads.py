@@ -523,6 +523,10 @@ WORKLOADS: dict[str, Workload] = {
     "waits_by_key": sql(
         "row by key at the leader, while a region 12 ms away updates other rows", "SELECT n FROM counters WHERE id = 1"
     )._replace(measure="latency"),
+    "busy_queues": script(
+        "SKIP LOCKED behind a locked row, in turn in two regions 12 ms apart",
+        "BEGIN; SELECT FROM load ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED; ROLLBACK",
+    )._replace(measure="latency"),
 }
 
 SHARED_NODES = (

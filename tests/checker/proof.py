@@ -7,7 +7,7 @@ sequence of states. Snapshot isolation holds if:
 1. **No overlap**: if two events access a key in conflicting ways, the later one's snapshot contains the earlier one.
 2. **Snapshot reads**: every read returned the result of replaying the journal up to the snapshot and applying the
    transaction's own writes. This includes aborted transactions, which are also guaranteed a snapshot. Under
-   READ COMMITTED, that does not hold for the keys that they wrote.
+   READ COMMITTED, they may have written to an older version of a key, which is why they aborted.
 3. **Faithful events**: every acknowledged transaction with writes is in the journal exactly once, with the
    contents that its operations produce. No aborted transaction is in the journal.
 4. **Journal integrity**: positions are consecutive, timestamps increase and hashes chain (`chain.check_chain`).
@@ -46,6 +46,7 @@ from tests.checker.history import (
     Isolation,
     JournalEvent,
     Key,
+    Operation,
     Outcome,
     ReadList,
     ReadRegister,
@@ -279,24 +280,18 @@ class _Proof:
 
     def _check_reads(self, index: int, content: Mapping[Key, Content]) -> dict[Key, Content]:
         """Replay a transaction on its snapshot, verify its reads, and return the final contents it wrote."""
-        written: dict[Key, Content] = {}
-        transaction, lost = self._transactions[index], set()
+        transaction = self._transactions[index]
+        written, reads = _run(transaction.operations, content)
         if transaction.isolation is Isolation.READ_COMMITTED and index not in self._event_of:
             # Its last statement may have waited for the commit in flight that conflicts with an earlier one's write.
-            lost = {each.key for each in transaction.operations if isinstance(each, Append | Write)}
-        for operation in transaction.operations:
-            if (key := operation.key) in lost:
-                continue
-            now = written[key] if key in written else content.get(key)
-            match operation:
-                case Append(_, value):
-                    written[key] = (*now, value) if isinstance(now, tuple) else (value,)
-                case Write(_, value):
-                    written[key] = value
-                case ReadList(_, values):
-                    self._check_read(index, key, values, () if now is None else now)
-                case ReadRegister(_, value):
-                    self._check_read(index, key, value, now)
+            for key in {key for key, seen, expected in reads if key in written and seen != expected}:
+                own = [each for each in transaction.operations if each.key == key]
+                events = self._journal[: self._visible(index)]
+                older = [self._initial.get(key), *[new for one in events for name, new in one.contents if name == key]]
+                if any(all(seen == expected for _, seen, expected in _run(own, {key: each})[1]) for each in older):
+                    reads = [read for read in reads if read[0] != key]
+        for read in reads:
+            self._check_read(index, *read)
         return written
 
     def _check_read(self, index: int, key: Key, seen: Content, expected: Content) -> None:
@@ -412,6 +407,27 @@ class _Proof:
             f"{'made' if self._event_of.get(other) == due - 1 else 'saw'} event {self._journal[due - 1].position}"
         )
         self._findings.add(kind, what, [index, other])
+
+
+def _run(
+    operations: Sequence[Operation], content: Mapping[Key, Content]
+) -> tuple[dict[Key, Content], list[tuple[Key, Content, Content]]]:
+    """Return what the operations write if they begin with `content`, and (key, seen, expected) for each read."""
+    written: dict[Key, Content] = {}
+    reads: list[tuple[Key, Content, Content]] = []
+    for operation in operations:
+        key = operation.key
+        now = written[key] if key in written else content.get(key)
+        match operation:
+            case Append(_, value):
+                written[key] = (*now, value) if isinstance(now, tuple) else (value,)
+            case Write(_, value):
+                written[key] = value
+            case ReadList(_, values):
+                reads.append((key, values, () if now is None else now))
+            case ReadRegister(_, value):
+                reads.append((key, value, now))
+    return written, reads
 
 
 def _writes(transaction: Transaction) -> list[tuple[Key, Value]]:

@@ -16,7 +16,7 @@ import pytest
 
 from journal.event import GENESIS_HASH, Event, LockStrength, WriteKind, chain_hash, encode_event_body
 from tests.checker.chain import check_chain, decode_events
-from tests.checker.history import Content, JournalEvent, Key, ReadPath, Touch, Transaction
+from tests.checker.history import Content, Isolation, JournalEvent, Key, ReadPath, Touch, Transaction
 from tests.checker.notation import ABORTED, SERIALIZABLE, UNKNOWN
 from tests.checker.notation import transaction as t
 from tests.checker.proof import prove, prove_journal
@@ -77,6 +77,13 @@ CASES = {
         [event(1, 100, 1, x=5)],
         [t("w x 5", at=(0, 110), snapshot=0, txid=1), t("r x 5", outcome=ABORTED, snapshot=150)],
         [event(1, 100, 1, x=5)],
+    ),
+    "2: READ COMMITTED, a key that the transaction lost": Case(
+        "read is not the snapshot's",
+        [ONE, t("a x 2; r x [7 2]", outcome=ABORTED, snapshot=100, isolation=Isolation.READ_COMMITTED)],
+        [FIRST],
+        [ONE, t("a x 2; r x [2]", outcome=ABORTED, snapshot=100, isolation=Isolation.READ_COMMITTED)],
+        [FIRST],
     ),
     "2: own writes lie over the snapshot": Case(
         "read is not the snapshot's",

@@ -178,12 +178,22 @@ def test_skip_locked_nowait_timeouts_and_savepoints(sessions: Sessions) -> None:
 
 @pytest.mark.parametrize("strength", ["UPDATE", "SHARE"])
 def test_skip_locked_passes_locked_rows_in_two_round_trips(sessions: Sessions, strength: str) -> None:
+    pass_locked_rows(sessions, strength, 1)
+
+
+@pytest.mark.release
+def test_skip_locked_takes_the_same_rows_without_busy_queues(tmp_path: Path) -> None:
+    with running(tmp_path, settings={"optimizations_off": '["busy_queues"]'}) as made, ExitStack() as stack:
+        pass_locked_rows(Sessions(made, stack), "UPDATE", 2)
+
+
+def pass_locked_rows(sessions: Sessions, strength: str, later_round_trips: int) -> None:
     sessions.near.execute(f"BEGIN; SELECT FROM t WHERE id < 3 FOR {strength}")
     take = "DELETE FROM t WHERE id = (SELECT id FROM t ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)"
     assert sessions.round_trips(sessions.far, take) <= 2
     assert value(sessions.far, "SELECT max(id) FROM t") == 2
     sessions.far.execute("INSERT INTO t VALUES (4, 0)")
-    assert sessions.round_trips(sessions.far, take) == 1
+    assert sessions.round_trips(sessions.far, take) == later_round_trips
     assert value(sessions.far, "SELECT max(id) FROM t") == 2
     sessions.near.execute("COMMIT")
     eventually(lambda: sessions.far.execute("SELECT FROM t FOR UPDATE SKIP LOCKED").rowcount == 2)

@@ -262,6 +262,9 @@ def test_witness_transfers_leadership_as_soon_as_it_can() -> None:
         await cluster.commit(1)
         leader = await cluster.leader()
         assert leader.name != "node-2"
+        assert await leader.begin_large(2, 0).add(put(2, 0, b"never decided").writes)
+        await cluster.commit(3)
+        assert leader.machine.staging
         assert await transfer(leader, "node-2") is None
         for _ in range(100):
             if (await cluster.leader()).name != "node-2":

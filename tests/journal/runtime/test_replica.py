@@ -18,6 +18,7 @@ import subprocess
 import sys
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -31,6 +32,7 @@ from journal.runtime.replica import Replica, ReplicaSettings, TransactionStatus
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from tests.journal.cluster import PREFIX, SMALL, Cluster, View, put, reached, run, simulated, three
+from tests.journal.remote.test_client import Recorder, until
 from tests.journal.simulated import Loss, SimulatedDisk
 from tests.tiers import FUZZ
 
@@ -183,6 +185,43 @@ def test_large_transaction_is_atomic_and_in_parts() -> None:
         replica, _ = await started(simulated(disk))
         assert replica.frontier.position == 2
         assert sum(len(event.writes) for event in replica.events.read(1)) == 4000
+        await replica.stop()
+
+    run(work())
+
+
+@pytest.mark.parametrize("has_other_subscriber", [False, True])
+@pytest.mark.parametrize("is_staged", [False, True])
+def test_entries_behind_a_large_event_are_applied_once_and_stay_in_flight_until_then(
+    is_staged: bool, has_other_subscriber: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Check each way to publish the event. If its only subscriber has staged its rows, that takes a single step."""
+
+    async def work() -> None:
+        replica, view = Replica(simulated(SimulatedDisk()), SMALL), Recorder()
+        await replica.start()
+        replica.subscribe(view, 0, view if is_staged else None)
+        if has_other_subscriber:
+            replica.subscribe(View())
+        large = replica.begin_large(1, 0)
+        assert await large.add([(PREFIX + b"%05d" % number, b"x" * 50, 0) for number in range(200)])
+        assert (await replica.submit(put(2, 0, b"a"))).committed
+        await until(lambda: not is_staged or len(view.staged.get(1, ())) == 200)
+        applier, first = replica.applier, replica.applier.index + 1
+        applier.is_suspended = True
+        commits = [asyncio.ensure_future(large.commit(Proposal(1, 0)))]
+        await until(lambda: replica.log.durable_index == first)
+        commits.append(asyncio.ensure_future(replica.submit(put(3, 0, b"b"))))
+        await until(lambda: replica.log.durable_index == first + 1)
+        for index in range(first, first + 3):
+            applier.in_flight.add(index, [])
+        entries, apply = [*applier.in_flight.entries], Mock(wraps=applier._apply_entry)
+        monkeypatch.setattr(applier, "_apply_entry", apply)
+        applier.is_suspended = False
+        applier.apply()
+        timestamps = [verdict.commit_ts for verdict in await asyncio.gather(*commits)]
+        assert [entry.snapshot for entry in entries] == [*timestamps, None]
+        assert [call.args[0] for call in apply.call_args_list] == [first, first + 1]
         await replica.stop()
 
     run(work())
