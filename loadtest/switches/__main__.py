@@ -195,7 +195,9 @@ def queue_latency_ms(workload: Workload, off: str) -> float:
     """Return the mean latency of the operation in both regions of a new cluster, while the first row is locked."""
     with Regions({"optimizations_off": json.dumps(off.split())}) as regions, ExitStack() as stack:
         make_tables(regions)
-        stack.enter_context(regions.connect("n1")).execute("BEGIN; SELECT FROM load ORDER BY id LIMIT 1 FOR UPDATE")
+        holder = stack.enter_context(regions.connect("n1"))
+        holder.execute("BEGIN")
+        holder.execute("SELECT FROM load ORDER BY id LIMIT 1 FOR UPDATE")
         sides, count = [Side(regions.nodes[name].target) for name in ("n1", "n2")], 400
         for session in [session for side in sides for session in side.sessions.values()]:
             stack.enter_context(session)
