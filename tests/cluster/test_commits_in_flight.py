@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 import psycopg
@@ -182,6 +183,21 @@ def test_snapshot_has_the_commit_in_flight_and_no_later_one(regions: Regions, ho
         found = value(near, query)
         near.execute("COMMIT")
         assert found == n
+
+
+def test_commit_behind_a_large_transaction(regions: Regions) -> None:
+    far = regions.far
+    far.execute("CREATE TABLE large (filler text)")
+
+    with psycopg.connect(far.info.dsn, autocommit=True) as second, ThreadPoolExecutor(1) as pool:
+        other = regions._replace(far=second)
+        for delay_seconds in (0.01, 0.03, 0.05, 0.08, 0.11, 0.15):
+            far.execute("BEGIN; INSERT INTO large SELECT repeat('x', 1000) FROM generate_series(1, 1000)")
+            committed = pool.submit(far.execute, "COMMIT")
+            time.sleep(delay_seconds)
+            n = other.insert()
+            assert regions.near.execute(READS["key"].format(n=n)).fetchall() == [(n,)]
+            committed.result()
 
 
 def test_only_a_read_of_the_written_row_waits_and_the_wait_is_reported(regions: Regions) -> None:
