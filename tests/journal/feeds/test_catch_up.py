@@ -236,7 +236,7 @@ def test_staged_fragments_are_not_lost_at_the_feed_cut() -> None:
         await cluster.agree(last.position)
         assert sum(len(event.writes) for event in again.events.read(81)) == 5001
 
-    three(work, entry_bytes_max=64 << 10)
+    three(work, entry_bytes_max=64 << 10, election_seconds_min=3.0, election_seconds_max=4.0)
 
 
 @pytest.mark.parametrize("restarts", [False, True])

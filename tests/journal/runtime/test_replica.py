@@ -132,6 +132,7 @@ def test_acknowledged_commits_survive_crashes(loss: Loss) -> None:
     acknowledged: dict[int, int] = {}
 
     async def life(seed: int) -> None:
+        nonlocal disk
         replica, _ = await started(simulated(disk, seed))
         assert list(replica.events.verify()) == list(range(1, replica.events.position + 1))
         found = {event.txid: event.position for event in replica.events.read(1)}
@@ -149,8 +150,8 @@ def test_acknowledged_commits_survive_crashes(loss: Loss) -> None:
             replica.propose(put(txid, replica.frontier.commit_ts, name, value=b"x" * chance.randrange(800)), answer)
             if chance.random() < 0.3:
                 await asyncio.sleep(0.001)
-        replica.lifetime.running = False  # the machine stops here; nothing more is written
-        disk.crash(chance, loss)
+        replica.lifetime.running = False
+        disk = disk.after_crash(chance, loss)  # A compaction that is due still runs, but on the old disk.
 
     for seed in range(1, 13):
         run(life(seed))
