@@ -40,10 +40,10 @@ services:
     entrypoint: [/bin/sh, -ec]
     command:
       - |
-        test -e /certificates/ca/ca.pem || boreal cert ca --out /certificates/ca
+        test -e /certificates/ca/ca.pem || boreal auth cert ca --out /certificates/ca
         for name in n1 n2 n3; do
           out=/certificates/$$name
-          test -e $$out/$$name.pem || boreal cert node $$name --host $$name --ca /certificates/ca --out $$out
+          test -e $$out/$$name.pem || boreal auth cert node $$name --host $$name --ca /certificates/ca --out $$out
           chown -R boreal:boreal $$out
         done
     healthcheck:

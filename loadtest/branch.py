@@ -4,7 +4,7 @@
 
 Each client's transaction updates a random row of the large table and inserts a receipt. A branch must have exactly the
 receipts that the source's journal has up to its position, including all that were acknowledged before the request.
-The run prints one JSON object, and fails if the last branch is not exact or `boreal verify` fails on either side.
+The run prints one JSON object, and fails if the last branch is not exact or `boreal data verify` fails on either side.
 """
 
 from __future__ import annotations

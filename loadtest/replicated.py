@@ -5,7 +5,7 @@ until either standby has flushed (`synchronous_standby_names = 'ANY 1 (a, b)'`, 
 leader waits for either follower.
 
 The standbys are real hot standbys, created with `pg_basebackup` and fed by streaming replication. Boreal is `boreal
-cluster start`: two full nodes, each with its own copy of the data, and a witness. Clients connect to the leader.
+sandbox start`: two full nodes, each with its own copy of the data, and a witness. Clients connect to the leader.
 Neither system encrypts traffic between nodes, because this PostgreSQL build cannot. Use `--peer-tls mutual` to measure
 Boreal with its default encryption.
 """

@@ -39,7 +39,7 @@ def free_port() -> int:
     """Reserve and return a loopback TCP port that is currently unused.
 
     The port is outside the kernel's ephemeral range, so that no client takes it before the server binds it, and outside
-    the range that `boreal cluster` uses. No other caller of this function gets it while this process is alive.
+    the range that `boreal sandbox` uses. No other caller of this function gets it while this process is alive.
     """
     while True:
         port = random.randrange(10_000, 27_000)

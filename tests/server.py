@@ -169,7 +169,7 @@ class Server(NodeProcess):
         return super().stop() or (self.behind.stop() if self.behind is not None else 0)
 
     def verify(self) -> dict[str, object]:
-        """Run `boreal verify --json` on the stopped node and return the report."""
+        """Run `boreal data verify --json` on the stopped node and return the report."""
         if self.behind is not None:
             with_data = (*self.behind.members, *self.behind.storage_nodes)
             return min((node.verify() for node in with_data), key=lambda report: bool(report["ok"]))

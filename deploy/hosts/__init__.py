@@ -1,1 +1,1 @@
-"""`boreal hosts`: deploys a cluster to the operator's own machines over SSH, from one inventory file."""
+"""`boreal fleet deploy`: deploys a cluster to the operator's own machines over SSH, from one inventory file."""

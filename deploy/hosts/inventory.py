@@ -52,7 +52,7 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def configurations(self) -> dict[str, str]:
         """Return the contents of each host's `CONFIGURATION`. All hosts are seeds, because any may be lost."""
         seeds = sorted(f"{each.fleet_host}:{each.fleet_port}" for each in map(self.service, self.hosts))
-        heading = "# Written by `boreal hosts`: change the inventory, not this file.\n"
+        heading = "# Written by `boreal fleet deploy`: change the inventory, not this file.\n"
         return {name: heading + _toml(self._values(name) | {"fleet_seeds": seeds}) for name in self.hosts}
 
     def _values(self, name: str) -> dict[str, Any]:

@@ -197,7 +197,7 @@ def describe(archive: Path) -> Package:
                 return msgspec.json.decode(file.read(), type=Package)
     except (OSError, tarfile.TarError, msgspec.MsgspecError) as error:
         raise PackageError(f"package {archive}: {error}") from error
-    raise PackageError(f"{archive} is not a package built by `boreal hosts package`")
+    raise PackageError(f"{archive} is not a package built by `boreal fleet package`")
 
 
 def unpack_script(name: str) -> str:

@@ -31,7 +31,7 @@ class RemoteError(BorealError):
     """A host is unreachable, or a command failed on it. The message has the host's name and the error output."""
 
     sqlstate = "F0000"
-    next_step = "Check that `ssh HOST sudo true` works without a password, and read `boreal hosts logs INVENTORY`."
+    next_step = "Check that `ssh HOST sudo true` works without a password, and read `boreal fleet logs INVENTORY`."
 
 
 class RolloutError(BorealError):

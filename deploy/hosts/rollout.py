@@ -59,7 +59,7 @@ journalctl --unit={UNIT} --identifier=boreal --lines=6 --no-pager --output=cat >
 
 
 class Rollout(Remotes):
-    """One run of `boreal hosts` on a fleet. Its methods raise RemoteError if a command fails.
+    """One run of `boreal fleet deploy` on a fleet. Its methods raise RemoteError if a command fails.
 
     Args:
         kept: The operator's state directory.
@@ -106,7 +106,7 @@ class Rollout(Remotes):
             findings[name] += map(Finding, self._conflicts(name))
             about = facts.files[PACKAGE_FILE] if needy and facts.is_active else ""
             if about and msgspec.json.decode(about, type=Package).protocol != packages[needy[0]].protocol:
-                advice = f"run `systemctl stop {UNIT}` on every host, and then `boreal hosts upgrade`"
+                advice = f"run `systemctl stop {UNIT}` on every host, and then `boreal fleet upgrade`"
                 findings[name].append(Finding(f"{facts.release} speaks another protocol; {FULL_STOP} ({advice})"))
         if not all(facts.is_active for facts in self.facts.values()):
             for name, unreached in self.each(self._check_connectivity).items():
@@ -153,7 +153,7 @@ class Rollout(Remotes):
                 drain = f"boreal fleet drain {each.host.name} --data {DIRECTORY}"
                 self._say(f"note: {each.host.address} is not in the inventory; to retire it, run `{drain}` on a host")
         if len(set(self._releases.values())) > 1:
-            self._say("note: the hosts have different releases; run `boreal hosts upgrade`")
+            self._say("note: the hosts have different releases; run `boreal fleet upgrade`")
         self._publish(first)
 
     def status(self, *names: str) -> FleetStatus:

@@ -1,9 +1,9 @@
 """Certificates for clients and for mutual TLS between members (one CA per cluster, one certificate per node).
 
-    boreal cert ca                       ca.pem, ca.key        keep the key off the nodes
-    boreal cert node n1 --host 10.0.0.1  n1.pem, n1.key        install together with ca.pem
-    boreal cert client app               app.pem, app.key      authenticates a role; not valid for a member
-    boreal cert token-key                token.pem, token.key  for `boreal token`
+    boreal auth cert ca                       ca.pem, ca.key        keep the key off the nodes
+    boreal auth cert node n1 --host 10.0.0.1  n1.pem, n1.key        install together with ca.pem
+    boreal auth cert client app               app.pem, app.key      authenticates a role; not valid for a member
+    boreal auth cert token-key                token.pem, token.key  for `boreal auth token`
 
 A node's identity comes from the subject alternative names in its certificate. They hold the node's name, which the
 accepting side compares with the name in the peer's hello (`journal.raft.transport`), and the node's addresses, which
@@ -278,9 +278,9 @@ def load_token_key(file: Path) -> ed25519.Ed25519PrivateKey:
     try:
         key = serialization.load_pem_private_key(file.read_bytes(), None)
     except (OSError, ValueError, TypeError) as error:
-        raise CertificateError(f"{file}: {error}; name a key from `boreal cert token-key`") from error
+        raise CertificateError(f"{file}: {error}; name a key from `boreal auth cert token-key`") from error
     if not isinstance(key, ed25519.Ed25519PrivateKey):
-        raise CertificateError(f"{file} is not a key created by `boreal cert token-key`")
+        raise CertificateError(f"{file} is not a key created by `boreal auth cert token-key`")
     return key
 
 
@@ -300,10 +300,10 @@ def _make(
         issuer_key = serialization.load_pem_private_key(key_file.read_bytes(), None)
     except (OSError, ValueError, TypeError) as error:
         raise CertificateError(
-            f"no certificate authority in {authority}: {error}; create one with `boreal cert ca --out DIR`"
+            f"no certificate authority in {authority}: {error}; create one with `boreal auth cert ca --out DIR`"
         ) from error
     if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
-        raise CertificateError(f"{key_file} is not a key created by `boreal cert ca`")
+        raise CertificateError(f"{key_file} is not a key created by `boreal auth cert ca`")
     key = ec.generate_private_key(ec.SECP256R1())
     builder = _leaf_builder(name, key, issuer, issuer_key, days, usages)
     if names is not None:

@@ -96,15 +96,16 @@ class NodeSettings(msgspec.Struct, frozen=True):
         without_tables: Makes a node that has only the `journal` role and is not listed in `members` a member without
             tables, which may lead. Otherwise such a node is a witness.
         members: The founding members, including this node if it is one. The list must be the same on every node. Empty
-            means a single node. A member that is not listed must be added with `boreal member add` and gets its data
-            from the others.
+            means a single node. A member that is not listed must be added with `boreal node member add` and gets its
+            data from the others.
         joining: Set this if the node is listed in `members` but has lost its data directory. After the node has been
             removed from the cluster and added again, it gets its data from the other members.
         peer_host, peer_port: Address and port at which this node listens for other nodes. Empty and 0 mean the values
             in `members`. A storage node or a gateway gives this address to the others, so they must reach it.
         peer_tls: `mutual` encrypts connections between members and authenticates both sides with certificates. `off`
             disables TLS and is allowed only on loopback addresses.
-        peer_ca_file, peer_certificate_file, peer_key_file: PEM files for TLS between members, created by `boreal cert`.
+        peer_ca_file, peer_certificate_file, peer_key_file: PEM files for TLS between members, created by `boreal auth
+            cert`.
     """
 
     data_directory: str = "./boreal-data"
@@ -210,7 +211,7 @@ class ConsensusSettings(msgspec.Struct, frozen=True):
             node.
         join_seconds: How long a starting member waits to find a leader and catch up on the commits it missed.
         faults_file: For testing. JSON file with the network delays, partitions, clock skew and disk faults to inject on
-            this node, as written by `boreal cluster`.
+            this node, as written by `boreal sandbox`.
     """
 
     heartbeat_ms: Annotated[int, Meta(ge=5, le=10_000)] = 100
@@ -823,7 +824,7 @@ def _check_peer_tls(node: NodeSettings) -> None:
         return
     for key in ("peer_ca_file", "peer_certificate_file", "peer_key_file"):
         if not getattr(node, key):
-            raise ConfigError(f"{key} is required when members is set (see `boreal cert`)")
+            raise ConfigError(f"{key} is required when members is set (see `boreal auth cert`)")
 
 
 def is_loopback(host: str) -> bool:

@@ -1,7 +1,7 @@
 """Exclusive use of a data directory, enforced by an flock on the file `lock`, which also holds the process ID.
 
 The kernel releases the lock when the process exits for any reason, so there are no stale locks. The process ID is for
-operators and for `boreal drain`, and is trusted only while the lock is held.
+operators and for `boreal stop`, and is trusted only while the lock is held.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def refuse_unfinished(directory: Path) -> None:
     """Raise UnfinishedDirectory if a restore into the directory has not completed."""
     if (directory / RESTORING_NAME).exists():
         raise UnfinishedDirectory(
-            f"the restore into {directory} did not complete: run `boreal restore` again, or `boreal branch`"
+            f"the restore into {directory} did not complete: run `boreal data restore` again, or `boreal data branch`"
         )
 
 

@@ -44,7 +44,7 @@ def replaced_directory_message(name: str) -> str:
     """Return the rejection message for a member whose data directory has been replaced."""
     return (
         f"{name} has another data directory than before and has lost its Raft state. On the leader, run: "
-        f"boreal member remove {name}, boreal member add {name} …; then start it with joining = true"
+        f"boreal node member remove {name}, boreal node member add {name} …; then start it with joining = true"
     )
 
 

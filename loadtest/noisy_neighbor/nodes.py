@@ -63,7 +63,7 @@ class SingleNode:
 
 
 class Leader:
-    """The leader of a local `boreal cluster start` cluster: two full nodes and a witness, without WAN delays."""
+    """The leader of a local `boreal sandbox start` cluster: two full nodes and a witness, without WAN delays."""
 
     name = "n1"
 

@@ -1,4 +1,4 @@
-"""A local cluster of real processes, operated with `boreal cluster start` and the related commands.
+"""A local cluster of real processes, operated with `boreal sandbox start` and the related commands.
 
 It is controlled only through the command line, SQL and HTTP, so benchmarks measure exactly what is shipped.
 """
@@ -122,7 +122,7 @@ class Regions:
 
     @property
     def process_id(self) -> int:
-        """Return the process ID of `boreal cluster start`, which is the parent of the nodes that it started."""
+        """Return the process ID of `boreal sandbox start`, which is the parent of the nodes that it started."""
         assert self._process is not None
         return self._process.pid
 
@@ -136,7 +136,7 @@ class Regions:
         }
 
     def verb(self, *arguments: str, nice: int = 0) -> str:
-        """Run a `boreal cluster` subcommand and return its output. Raise RuntimeError if it fails.
+        """Run a `boreal sandbox` subcommand and return its output. Raise RuntimeError if it fails.
 
         Args:
             nice: Niceness of the command and of every node that it starts.
@@ -144,7 +144,7 @@ class Regions:
         return self._boreal("cluster", *arguments, "--data", str(self.directory), nice=nice)
 
     def member(self, node: str, *arguments: str) -> str:
-        """Run a `boreal member` subcommand on a node's data directory and return its output."""
+        """Run a `boreal node member` subcommand on a node's data directory and return its output."""
         return self._boreal("member", *arguments, "--data", str(self.directory / node / "data"))
 
     def _boreal(self, *arguments: str, nice: int = 0) -> str:

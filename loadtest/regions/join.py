@@ -1,7 +1,7 @@
 """Benchmarks a member with an empty disk that joins a loaded cluster with a long journal and becomes a voter.
 
 pgbench first fills the journal with single-row transactions. Then, under a steady load, one session measures its COMMIT
-latency, both before and during `boreal cluster join`. That command ends when the new member is a voter. There are no
+latency, both before and during `boreal sandbox join`. That command ends when the new member is a voter. There are no
 WAN delays, because the goal is to measure what catch-up costs the other members.
 
 In production, the new member has its own host, but here it competes with the others for CPU time. With `nice` at its

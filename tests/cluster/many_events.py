@@ -6,7 +6,7 @@ All three nodes run in this process. Each event is a single-row insert, proposed
 as its gateway would propose it. The production code adjudicates, replicates, fsyncs, applies to both storage views and
 compacts. Only the cost of a client is omitted: pgbench reaches 3,000 events per second, and this tool about 9,000.
 
-`boreal cluster start --data DIR`, and therefore `python -m loadtest.regions join --directory DIR`, can then use the
+`boreal sandbox start --data DIR`, and therefore `python -m loadtest.regions join --directory DIR`, can then use the
 resulting cluster.
 """
 

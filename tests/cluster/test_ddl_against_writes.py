@@ -3,8 +3,8 @@
 Method: enumerate each migration of a family against each of its writes, in both orders, at each isolation level, on one
 node and in two regions. One transaction runs, the other runs until it ends or waits, and they commit in that order. The
 errors and the contents of all tables must be those of a serial order on PostgreSQL. READ COMMITTED may fail with 40001
-only between unlinked regions. Finally, `boreal verify` checks the indexes and constraints of the cases in which both
-have committed.
+only between unlinked regions. Finally, `boreal data verify` checks the indexes and constraints of the cases in which
+both have committed.
 
 `make test` runs a sample of the pairs on one node, and `make fuzz` draws from all.
 """

@@ -1,7 +1,7 @@
 """Indexes that the storage views derive from their own rows, on real nodes with tiny thresholds.
 
-`boreal verify` is the oracle: it computes every entry with the gateway's own code, and compares the storage view with a
-replay. The event log shows whether an index was derived, or its entries were sent.
+`boreal data verify` is the oracle: it computes every entry with the gateway's own code, and compares the storage view
+with a replay. The event log shows whether an index was derived, or its entries were sent.
 """
 
 from __future__ import annotations

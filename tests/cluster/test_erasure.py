@@ -1,8 +1,8 @@
-"""`boreal history erase`.
+"""`boreal data history erase`.
 
 Goal: afterward no file of any node has a value that was deleted or overwritten before the given time, while current
-data, later history, change streams, backups and `boreal verify` are right. Nodes that are down or killed catch up, and
-the command never reports success before they have.
+data, later history, change streams, backups and `boreal data verify` are right. Nodes that are down or killed catch up,
+and the command never reports success before they have.
 
 Method: random markers are put into every place where a value can stay, and all files are searched for them. A control
 finds each marker before the erasure. Markers cannot be compressed by LZ4, and the journal's compression is off.

@@ -2,8 +2,8 @@
 
 Method: a real node writes rows whose content is a function of their id, so that wrong results can be recognized. Its
 files are then damaged as a failing disk or a power failure would damage them, and the node is restarted. Two outcomes
-are allowed. Either every acknowledged row is present and correct and `boreal verify` passes, or the node stops with the
-exit status that docs/guides/troubleshoot.md gives for the case and names the file.
+are allowed. Either every acknowledged row is present and correct and `boreal data verify` passes, or the node stops
+with the exit status that docs/guides/troubleshoot.md gives for the case and names the file.
 
 Power failures that lose writes before fsync need a disk that can lose them. Those tests run the node in this process on
 `tests.journal.simulated.SimulatedDisk`.
@@ -148,7 +148,7 @@ def refuses_to_start(server: Server, *named: str) -> None:
 
 
 def recovers(server: Server, count: int = ROWS) -> None:
-    """Assert that the node starts, returns all rows, stops cleanly and passes `boreal verify`."""
+    """Assert that the node starts, returns all rows, stops cleanly and passes `boreal data verify`."""
     server.start()
     assert_rows(rows_of(server), count)
     assert server.stop() == 0

@@ -1,8 +1,8 @@
 """CREATE INDEX and ADD PRIMARY KEY on real nodes, with enough rows for ingested files.
 
-Method: after concurrent writes and after a kill, an index must give the same rows as a scan, and `boreal verify` must
-find the storage view equal to a replay. `make fuzz` has enough rows for bulk transactions, and also builds through a
-stateless gateway, for a storage node and a member with all tables.
+Method: after concurrent writes and after a kill, an index must give the same rows as a scan, and `boreal data verify`
+must find the storage view equal to a replay. `make fuzz` has enough rows for bulk transactions, and also builds through
+a stateless gateway, for a storage node and a member with all tables.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@ node is killed at a random time. After the restart:
 - each client has at most one unacknowledged number in the tables, the one that was in flight;
 - the sum of all balances is unchanged.
 
-The node is then stopped, and `boreal verify` checks that the storage view equals a replay of the journal. The node is
-killed twice in `make test` and twenty times in `make fuzz`.
+The node is then stopped, and `boreal data verify` checks that the storage view equals a replay of the journal. The node
+is killed twice in `make test` and twenty times in `make fuzz`.
 """
 
 from __future__ import annotations

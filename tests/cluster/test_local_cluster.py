@@ -1,4 +1,4 @@
-"""Tests of `boreal cluster start` and the other cluster subcommands, and of the `LocalCluster` behind them.
+"""Tests of `boreal sandbox start` and the other cluster subcommands, and of the `LocalCluster` behind them.
 
 Method: run the real command in its own process, run the other subcommands from separate processes, and finish with
 Ctrl-C. No process may be left running.
@@ -136,7 +136,7 @@ def test_faults_are_written(tmp_path: Path) -> None:
 
 
 def assert_printed_failover_works(found: LocalCluster, printed: str) -> None:
-    """Run the commands that `boreal cluster start` printed, and then choose nodes by name."""
+    """Run the commands that `boreal sandbox start` printed, and then choose nodes by name."""
     write, kill, write_again, status, revive = map(paste, printed_commands(printed))
     assert write.stdout == "CREATE TABLE\nINSERT 0 1\n", write.stderr
     killed = kill.stdout.removesuffix(" was killed\n")

@@ -3,7 +3,7 @@
 Method: two full nodes and a witness run as real processes and retain only the last few seconds of history. While a
 client writes, one member after another loses its disk, is removed and is added again. No journal reaches back far
 enough, so the member receives a base snapshot. At the end all nodes must have the rows that were written, and `boreal
-verify` must pass on their data directories. In `make fuzz` this repeats for many rounds, and the joining member
+data verify` must pass on their data directories. In `make fuzz` this repeats for many rounds, and the joining member
 or its source is killed during the transfer.
 """
 

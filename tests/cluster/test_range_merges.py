@@ -1,6 +1,6 @@
 """Ranges that split under load and merge afterward, with real processes.
 
-Goal: backups, `boreal verify` and erasure are right across merges, and the ranges of a dropped table disappear.
+Goal: backups, `boreal data verify` and erasure are right across merges, and the ranges of a dropped table disappear.
 
 Method: the test stops its load between two parts of a base snapshot, and waits there until the ranges have been merged.
 """

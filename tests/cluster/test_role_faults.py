@@ -2,7 +2,7 @@
 
 Method: real processes in two regions and a witness, with ranges that split early. `Ledger` writes through every gateway
 and reads through the others the whole time. Unlike a chaos run, a fault lasts until the ledger has advanced under it.
-Each test ends with `boreal verify` of the running cluster and of every directory.
+Each test ends with `boreal data verify` of the running cluster and of every directory.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ def under_load(
 
 
 def check(cluster: ScaleOut, acknowledged: list[int], *verify_options: object) -> None:
-    """Check that the gateways have these rows and that `boreal verify` passes. This stops the cluster."""
+    """Check that the gateways have these rows and that `boreal data verify` passes. This stops the cluster."""
     for gateway in cluster.gateways:
         assert set(value_of(gateway, "SELECT array_agg(id) FROM debit JOIN credit USING (id)")) >= set(acknowledged)
     wait_until(lambda: value_of(cluster.gateways[0], "SELECT bool_and(state = 'serving') FROM sys.ranges"))

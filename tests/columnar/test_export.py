@@ -1,4 +1,4 @@
-"""`boreal export` writes Parquet files with exact values and proper types, at one snapshot.
+"""`boreal data export` writes Parquet files with exact values and proper types, at one snapshot.
 
 Method: the command runs in this process against a node, and DuckDB reads the files back.
 """

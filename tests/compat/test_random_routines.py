@@ -1,7 +1,7 @@
 """Routines and triggers that read and write the calling statement's table give PostgreSQL's results.
 
-Method: see tests/compat/random_routines. A few cases run on a node with tiny thresholds, which `boreal verify` then
-checks. `python -m tests.compat.random_routines --minutes 60` runs as many as time allows.
+Method: see tests/compat/random_routines. A few cases run on a node with tiny thresholds, which `boreal data verify`
+then checks. `python -m tests.compat.random_routines --minutes 60` runs as many as time allows.
 """
 
 from __future__ import annotations

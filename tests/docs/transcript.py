@@ -1,6 +1,6 @@
 """Replays the shell commands in a documentation page, in order, as a reader with two terminals would.
 
-An `sh` block shows commands without output. Of these, `boreal demo` and `boreal cluster start` are started in the
+An `sh` block shows commands without output. Of these, `boreal demo` and `boreal sandbox start` are started in the
 background on free ports, and replace the previous server. A `console` block shows commands after `$ `, each followed by
 its output. Values that vary between runs are masked before the comparison.
 """

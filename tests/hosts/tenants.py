@@ -127,12 +127,14 @@ def features() -> None:
         for kind in ("backup", "verification"):
             wait_until((file := cluster.data.parent / f"maintenance/{kind}.json").exists)
             assert not json.loads(file.read_text())["error"], file.read_text()
-        shell(f"boreal restore {SERVICE}/backups/{cluster.id} --data /var/lib/{cluster.id}")
+        shell(f"boreal data restore {SERVICE}/backups/{cluster.id} --data /var/lib/{cluster.id}")
     restart(**common)
     assert not (encrypted.data / "journal").exists()
     for cluster in (plain, encrypted):
         assert "42" in shell(f"boreal sql --data {cluster.data} -c 'SELECT n + 41 FROM t'")
-        shell(f"boreal status --data {cluster.data} && boreal backup /root/{cluster.id} --base --data {cluster.data}")
+        shell(
+            f"boreal status --data {cluster.data} && boreal data backup /root/{cluster.id} --base --data {cluster.data}"
+        )
         assert not shell(f"find {cluster.data} -user root")
         cluster.client.call("UpdateCluster", identifier=cluster.id, recoveryPeriodInDays=2)
         point = {"sourceClusterIdentifier": cluster.id, "target": {"timestamp": time.time()}}
@@ -146,7 +148,7 @@ def features() -> None:
         wait_until(lambda: not list(SERVICE.glob(f"clusters/{copy.id}*")))  # noqa: B023 - it is called immediately
     restored = shell(f"boreal service restore-cluster /root/{plain.id} --data {SERVICE}").strip()
     assert "42" in shell(f"boreal sql --data {SERVICE}/clusters/{restored}/data -c 'SELECT n + 41 FROM t'")
-    shell(f"boreal key rotate --data {encrypted.data} && systemctl reload boreal-serve")
+    shell(f"boreal auth key rotate --data {encrypted.data} && systemctl reload boreal-serve")
     KMS_KEY.rename("/root/key")
     wait_until(lambda: not (encrypted.data / "journal").exists())
     Path("/root/key").rename(KMS_KEY)
@@ -236,7 +238,9 @@ def takeover() -> None:
     wait_until(lambda: not Path(f"/proc/{pid}").exists() and "sleep" not in shell("ps -eo comm"))
     assert not (SERVICE / "taken").exists()
     assert session.run("TABLE t") == hostile.run("SELECT 1") == [[1]]
-    shell(f"boreal access-key revoke {victim.client.key_id} --data {SERVICE}")  # this commits in the system cluster
+    shell(
+        f"boreal auth access-key revoke {victim.client.key_id} --data {SERVICE}"
+    )  # this commits in the system cluster
     assert "invalid" in refusal(victim.connect)
 
 

@@ -246,15 +246,15 @@ def test_a_survivor_is_recovered_and_the_others_join_it(operator: Operator) -> N
     n2.boot(operator.machines.base)
     n2.run(f"systemctl stop boreal; echo 'generation = 2' >> /{CONFIGURATION}")
     [command] = code_blocks((ROOT / "docs/guides/lost-cluster.md").read_text("utf-8"), "sh")[1:]
-    assert "as the owner" in n2.run(f"! boreal member recover --yes --config /{CONFIGURATION} 2>&1")
+    assert "as the owner" in n2.run(f"! boreal node member recover --yes --config /{CONFIGURATION} 2>&1")
     assert "is the only voter" in n2.run(f"echo y | {command}")
     n2.run("systemctl start boreal")
     for machine, option in ((n1, ""), (n3, "--witness")):
         machine.boot(operator.machines.base)
         order = f"{machine.name} --data /var/lib/boreal"
-        n2.run(f"boreal member add {order} --host {machine.address} --port 7433 {option}")
+        n2.run(f"boreal node member add {order} --host {machine.address} --port 7433 {option}")
         operator.install(machine, "generation = 2\njoining = true")
-        n2.run(f"until boreal member promote {order}; do sleep 1; done")
+        n2.run(f"until boreal node member promote {order}; do sleep 1; done")
     n2.power_off()
     n1.run("until boreal sql -c 'INSERT INTO last VALUES (1)'; do sleep 1; done")
     assert operator.ask("n1", "SELECT max(l::text) FROM last l") == "(7)"

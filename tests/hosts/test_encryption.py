@@ -107,7 +107,7 @@ def test_existing_cluster_is_encrypted(operator: Operator, kms: Kms) -> None:
             with (host.root / CONFIGURATION).open("a") as file:
                 file.write(f'kms_key = "{kms.uri}"\nkms_check_seconds = 5\n')
             environment = shlex.join(f"{name}={value}" for name, value in kms.variables.items())
-            encrypt = f"env {environment} boreal key encrypt --data /var/lib/boreal --kms-key {kms.uri}"
+            encrypt = f"env {environment} boreal auth key encrypt --data /var/lib/boreal --kms-key {kms.uri}"
             assert "warning" not in host.run(f"systemctl stop boreal; {encrypt} 2>&1; systemctl start boreal")
             wait_until_ready(*members)
     written = int(operator.ask("n1", "SELECT count(*) FROM written"))

@@ -1,4 +1,4 @@
-"""Install a fleet with `boreal hosts`, and let it lose regions and hosts under load, following docs/guides/fleet.md.
+"""Install a fleet with `boreal fleet deploy`, and let it lose regions and hosts under load, as in docs/guides/fleet.md.
 
 Method: six hosts with systemd (`tests.hosts.machines`), whose network this process enters. The tests build on
 `test_deploy`. `pytest -s` shows the longest time without a commit for each fault, which is not asserted.
@@ -48,7 +48,7 @@ pytestmark = [
 
 
 class Operator:
-    """Has the guide's inventory, and reaches the fleet with what `boreal hosts` has written next to it."""
+    """Has the guide's inventory, and reaches the fleet with what `boreal fleet deploy` has written next to it."""
 
     def __init__(self, machines: Machines, directory: Path) -> None:
         self.machines, self.inventory, self.kept = machines, directory / "fleet.toml", directory / "fleet"
@@ -174,7 +174,7 @@ def test_the_first_host_is_wiped_and_a_backup_is_restored(operator: Operator) ->
     assert run(operator.routes(cluster)[0], "TABLE t") == [(7,)]
     data = f"{DIRECTORY}/clusters/{cluster['identifier']}/data"
     holder = next(each for each in operator.machines.all if operator.file(each.name, data).exists())
-    holder.run(f"boreal backup /root/backup --data {data}")
+    holder.run(f"boreal data backup /root/backup --data {data}")
     identifier = holder.run(f"boreal service restore-cluster /root/backup --data {DIRECTORY}").strip()
     for route in operator.routes(operator.client(EAST).get_cluster(identifier=identifier)):
         assert run(route, "TABLE t") == [(7,)]

@@ -2,7 +2,8 @@
 
 Seeds are taken in rounds of `ROUND_HISTORIES`. A round starts four nodes (defaults, all switches off, tiny thresholds,
 and a random mix) and a cluster with two gateways, runs each history on each in a schema of its own, and ends with
-`boreal verify` of every node. The random mix and the cluster run a history in several sessions, and crash during it.
+`boreal data verify` of every node. The random mix and the cluster run a history in several sessions, and crash during
+it.
 """
 
 from __future__ import annotations
@@ -202,7 +203,7 @@ class Run:
             for variant, node in nodes.items():
                 status, report = node.stop(), node.verify()
                 if status or not report["ok"]:
-                    yield f"-- seeds from {seeds[0]}, {variant}: exit status {status}, boreal verify: {report}"
+                    yield f"-- seeds from {seeds[0]}, {variant}: exit status {status}, boreal data verify: {report}"
 
     def _history(self, seed: int, nodes: dict[Variant, Server]) -> Iterator[str]:
         with closing(Session(self._oracle, "metamorphic")) as session:

@@ -53,7 +53,7 @@ def own_host(settings: ServiceSettings) -> Host:
 
 
 def _release() -> str:
-    """Return the name of this build: that of its package (`boreal hosts`), or the version and a hash of the sources."""
+    """Return the name of this build: that of its package, or the version and a hash of the sources."""
     if (about := Path(sys.prefix, "package.json")).exists():
         return str(msgspec.json.decode(about.read_bytes())["name"])
     digest = hashlib.sha256()

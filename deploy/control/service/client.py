@@ -29,7 +29,9 @@ _START_HINT = (
     "Start the service with `boreal serve`. If it is running, name its directory with --data DIR, or export the "
     "variables that it printed."
 )
-_KEY_HINT = "Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. `boreal access-key list` shows the keys."
+_KEY_HINT = (
+    "Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. `boreal auth access-key list` shows the keys."
+)
 _CA_HINT = "Name the service's tls/ca.pem in AWS_CA_BUNDLE, and use a host name that its certificate lists."
 _HINTS_BY_PHRASE = {
     "has deletion protection": "Add --force to turn it off and delete the cluster.",

@@ -191,7 +191,7 @@ async def _run_command(environment: dict[str, str], *words: str) -> str:
             with contextlib.suppress(ProcessLookupError, TimeoutError):
                 end()
                 await asyncio.wait_for(process.wait(), STOP_SECONDS_MAX)
-    # `boreal backup` only logs that a base snapshot has failed, although a restore may need it.
+    # `boreal data backup` only logs that a base snapshot has failed, although a restore may need it.
     if process.returncode or " ERROR " in output:
         return " ".join(output.split())[-MESSAGE_LENGTH_MAX:] or f"exit status {process.returncode}"
     return ""

@@ -117,7 +117,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         backup_seconds: Interval between the backups of a cluster that has new commits.
         backup_keep_days: How far back the backups stay restorable. 0 keeps everything.
         backup_encrypt_to: The age or SSH public keys to which backups are encrypted.
-        verify_seconds: Interval at which `boreal verify` checks the files of each sleeping cluster. 0 turns it off.
+        verify_seconds: Interval at which `boreal data verify` checks the files of each sleeping cluster. 0 turns it
+            off.
         idle_status_seconds: GetCluster reports a cluster as IDLE after it has slept for this long without a change.
         fleet_host, fleet_port: Address or host name, and port, at which the other hosts of a fleet reach this one.
             They cannot be changed later. An empty `fleet_host` means that the service is not part of a fleet.

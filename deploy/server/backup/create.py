@@ -508,7 +508,9 @@ def require_mark(target: EncryptingTarget) -> Mark:
     """Return the mark of a target that must hold a backup, or raise BackupError."""
     if (mark := read_mark(target)) is not None:
         return mark
-    raise BackupError(f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`")
+    raise BackupError(
+        f"{target} holds no backup; check the path and your access to it, or run `boreal data backup TARGET`"
+    )
 
 
 def _put_mark(target: EncryptingTarget, mark: Mark) -> None:

@@ -65,7 +65,7 @@ def read_recipients(keys: Sequence[str]) -> list[Any]:
             found.append(kind.Recipient.from_str(key))
         except age.RecipientError as error:
             raise BackupError(
-                f"{key!r} is not an age or SSH public key; `boreal backup key FILE` creates one"
+                f"{key!r} is not an age or SSH public key; `boreal data backup key FILE` creates one"
             ) from error
     return found
 
@@ -85,7 +85,7 @@ def read_identities(file: Path | None) -> list[Any]:
         lines = [line.strip() for line in content.splitlines()]
         return [age.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
     except (OSError, ValueError, age.IdentityError) as error:
-        reason = f": {error}" if isinstance(error, OSError) else "; name the file that `boreal backup key` wrote"
+        reason = f": {error}" if isinstance(error, OSError) else "; name the file that `boreal data backup key` wrote"
         raise BackupError(f"{file} does not contain an age or SSH secret key{reason}") from error
 
 

@@ -1,6 +1,6 @@
-"""The backup status file, which `boreal backup` writes to the node's data directory whenever the target is up to date.
+"""The backup status file, which `boreal data backup` writes to the data directory whenever the target is up to date.
 
-    boreal backup ──▶ DIR/backup.json ──▶ boreal status, metrics, `boreal debug bundle`
+    boreal data backup ──▶ DIR/backup.json ──▶ boreal status, metrics, `boreal node debug bundle`
 
 The file lets the node report that backups have stopped, for whatever reason, even after the node restarts. If several
 processes back up the same directory, the last writer wins.
@@ -58,7 +58,8 @@ def key_warning(target: str, kms_keys: tuple[str, ...], node_key: str) -> str:
         return ""
     return (
         f"The backup in {target} is protected by {', '.join(others)}, which is not this node's KMS key, and cannot be "
-        f"read without that key. While it still works, run `boreal key rotate-backup {target} --kms-key {node_key}`. "
+        f"read without that key. While it still works, run `boreal auth key rotate-backup {target} "
+        f"--kms-key {node_key}`. "
         "If it is gone, start a new backup target."
     )
 

@@ -1,4 +1,4 @@
-"""`boreal verify --cluster`: compares the replicas of each range with each other, or with a replay, while they serve.
+"""`boreal data verify --cluster`: compares the replicas of each range with each other or a replay, while they serve.
 
     for each range:   a copy of every serving replica ──┐
                       the journal or a backup ──────────┴─▶ all advanced to one position ──▶ compared version by version

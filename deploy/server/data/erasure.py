@@ -1,6 +1,6 @@
 """The records of an erasure: one replicated request, and a report from each node.
 
-    boreal history erase ──▶ ERASURE_KEY = time ──journal──▶ every node erases its own files
+    boreal data history erase ──▶ ERASURE_KEY = time ──journal──▶ every node erases its own files
     (`deploy.server.node.erasure`)
                        ◀──── one report row per node ◀──────┘
 

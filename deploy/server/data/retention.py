@@ -50,7 +50,7 @@ OVERDUE_US_MIN = 60_000_000
 """The log is cut when its oldest event exceeds the age limit by this share, and by at least this time."""
 SKEW_US_MAX = 60_000_000
 RECENT = "recent transactions (conflict_window_seconds)"
-BASE_IN_USE = "a backup, `boreal verify` or another member, which is reading the base snapshot"
+BASE_IN_USE = "a backup, `boreal data verify` or another member, which is reading the base snapshot"
 LOOP_SHARE = 0.15
 """Fraction of the event loop's time that may be spent applying events to the base snapshot."""
 PAUSE_SECONDS_MAX = 0.05

@@ -1,4 +1,4 @@
-"""`boreal verify`: checks the event log, compares the storage view with a replay, and checks table integrity.
+"""`boreal data verify`: checks the event log, compares the storage view with a replay, and checks table integrity.
 
 1. Every record of the event log is checked for its CRC, contiguous positions, increasing timestamps, and an unbroken
    hash chain from the first event.
@@ -96,7 +96,7 @@ class Report:
             return f"{lines[0]}\nview: none, and no base snapshot, as on a witness; only the journal was checked"
         lines += [f"view differs from the journal at key {difference.key.hex()}" for difference in self.differences]
         if not self.has_tables:
-            return "\n".join([*lines, "tables: none on this member; `boreal verify --cluster` checks the ranges"])
+            return "\n".join([*lines, "tables: none on this member; `boreal data verify --cluster` checks the ranges"])
         return "\n".join([*lines, *_integrity_lines(self.integrity)])
 
 
@@ -139,7 +139,7 @@ class RangesReport:
             lines.append("To learn which replica is wrong, add --backup TARGET.")
         if self.has_wrong:
             lines.append(
-                "To replace a wrong replica, stop its node, delete the range's directory (`boreal verify` on that node "
+                "To replace a wrong replica, stop its node, delete the range's directory (`boreal data verify` on that node "
                 'names it), and start the node. See "Verifying ranges" in docs/guides/backups.md.'
             )
         return "\n".join([*lines, *(_integrity_lines(self.integrity) if self.integrity is not None else ())])
@@ -181,7 +181,7 @@ def verify_directory(directory: Path) -> Report:
     """
     if not (directory / "journal").is_dir():
         raise FileNotFoundError(
-            f"{directory} holds no journal; run `boreal verify --data DIR` with a node's data directory"
+            f"{directory} holds no journal; run `boreal data verify --data DIR` with a node's data directory"
         )
     with lock(directory):
         return _verify(directory)
@@ -271,7 +271,7 @@ def _has_only_journal(directory: Path, log: EventLog) -> bool:
     if not (directory / "view").exists():
         return True
     with closing(StorageView(directory / "view", bounds=NO_KEYS)) as view:
-        # The `boreal verify` of earlier releases left an empty storage view on a witness.
+        # The `boreal data verify` of earlier releases left an empty storage view on a witness.
         return view.frontier.position == 0 and log.first_position > 1
 
 

@@ -1,1 +1,1 @@
-"""`boreal debug bundle`: collects the diagnostics needed to troubleshoot a node remotely."""
+"""`boreal node debug bundle`: collects the diagnostics needed to troubleshoot a node remotely."""

@@ -98,7 +98,7 @@ def _create(directory: Path, uri: str) -> None:
     if any(directory.iterdir()):
         raise EncryptionError(
             f"{directory} holds data that is not encrypted",
-            f"Stop the node, and run: boreal key encrypt --data {directory} --kms-key {uri}",
+            f"Stop the node, and run: boreal auth key encrypt --data {directory} --kms-key {uri}",
         )
     key = os.urandom(fscrypt.KEY_BYTES)
     wrapped = kms.wrap(uri, key)
@@ -117,7 +117,7 @@ def rewrap(directory: Path, uri: str = "") -> None:
     """Wrap the data key with the newest version of its KMS key, or with `uri`. The node may be running."""
     wrapped = fscrypt.read_wrapped_key(directory)
     if wrapped is None:
-        raise EncryptionError(f"{directory} is not encrypted", "Check --data, or run `boreal key encrypt`.")
+        raise EncryptionError(f"{directory} is not encrypted", "Check --data, or run `boreal auth key encrypt`.")
     forbid_core_dumps()
     fscrypt.write_wrapped_key(directory, kms.wrap(uri or kms.decode(wrapped).uri, kms.unwrap(wrapped)))
 

@@ -39,7 +39,7 @@ class KeyWatch:
     def check(self, now: float) -> str:
         """Ask the KMS. Return the reason why the node must stop, or ""."""
         try:
-            # The key is read each time, because `boreal key rotate` replaces it.
+            # The key is read each time, because `boreal auth key rotate` replaces it.
             kms.unwrap(fscrypt.read_wrapped_key(self._directory) or b"")
         except Exception as error:  # whatever a client raises, the grace period must end
             left_seconds = self._allowed_at + self._grace_seconds - now

@@ -176,7 +176,7 @@ ALERTS = (
         "boreal_backup_overdue == 1",
         "5m",
         "warning",
-        "The backup of {{ $labels.instance }} is overdue. Check that `boreal backup` is still running.",
+        "The backup of {{ $labels.instance }} is overdue. Check that `boreal data backup` is still running.",
     ),
     Alert(
         "BorealJournalHeld",

@@ -120,7 +120,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The backup of {{ $labels.instance }} is overdue. Check that `boreal backup` is still running."
+          summary: "The backup of {{ $labels.instance }} is overdue. Check that `boreal data backup` is still running."
       - alert: BorealJournalHeld
         expr: "boreal_journal_held == 1"
         for: 1h

@@ -72,8 +72,8 @@ def problems_of(
     if backup is not None and backup.is_overdue(time.time()):
         yield (
             f"The last backup, to {backup.target}, is {duration_text(time.time() - backup.at)} old. Check that "
-            "`boreal backup` is still running. If backups now run on another node, remove backup.json from the data "
-            "directory."
+            "`boreal data backup` is still running. If backups now run on another node, remove backup.json from the "
+            "data directory."
         )
     if backup is not None and (warning := key_warning(backup.target, backup.kms_keys, status.kms_key)):
         yield f"{warning} This warning ends with the next backup after that."
@@ -132,7 +132,7 @@ def storage_problems(storage: Overview) -> Iterator[str]:
             yield (
                 f"Storage node {node.name} ({node.address}) cannot be reached. Its replicas are rebuilt elsewhere "
                 "after replica_lost_seconds, if its region has a spare node. "
-                f"If it is gone for good, run `boreal storage drain {node.name}`."
+                f"If it is gone for good, run `boreal node storage drain {node.name}`."
             )
         elif node.disk_free_bytes is not None and node.disk_free_bytes < DISK_FREE_MIN * (node.disk_total_bytes or 0):
             yield f"The disk of storage node {node.name} is more than {1 - DISK_FREE_MIN:.0%} full. Add a storage node."

@@ -56,7 +56,7 @@ _OWN_NAMES = (BASE_NAME, COLUMNS_NAME, LOCAL_GATEWAYS_NAME, "journal", "transact
 each local gateway erases its own files and reports under its own name.
 """
 _COPY_SUFFIXES = (ASIDE_NAME, "encrypting", "upload")
-"""What earlier releases and an interrupted `boreal key encrypt` append to the name of a data directory."""
+"""What earlier releases and an interrupted `boreal auth key encrypt` append to the name of a data directory."""
 _ARRIVAL = "the transactions up to that time to arrive"
 _SLOTS = "replication slots or webhooks that have not confirmed older changes"
 

@@ -1,4 +1,4 @@
-"""Continues a cluster from one member after its majority has been lost (`boreal member recover`)."""
+"""Continues a cluster from one member after its majority has been lost (`boreal node member recover`)."""
 
 from __future__ import annotations
 

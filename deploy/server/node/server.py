@@ -241,7 +241,9 @@ class Node:
         refuse_unfinished(directory)
         refuse_other_role(directory, config.node.kind)
         make_private(directory)
-        for left in directory.glob(f"{VERIFY_PREFIX}*"):  # `boreal verify` was killed, and erasure would miss its copy
+        for left in directory.glob(
+            f"{VERIFY_PREFIX}*"
+        ):  # `boreal data verify` was killed, and erasure would miss its copy
             shutil.rmtree(left, ignore_errors=True)
         self._prepare_local_gateways_directory()
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
@@ -654,7 +656,7 @@ def _environment(faults: Faults | None, network: Network | None) -> Environment:
 
 
 async def _sweep_scratch_directories(directory: Path) -> None:
-    """Delete the copies of ranges that a killed `boreal backup` or `boreal verify` has left, once a minute."""
+    """Delete the copies of ranges that a killed backup or verification has left, once a minute."""
     while True:
         if any(directory.glob(f"{SCRATCH_PREFIX}*")):
             await asyncio.to_thread(remove_abandoned_scratch, directory)

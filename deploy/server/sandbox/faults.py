@@ -2,7 +2,7 @@
 
     {"delays_ms": {"n2": 6, "n3": 31}, "cut": ["n3"], "skew_us": 0, "disk_delay_ms": 0, "disk_full": false}
 
-`boreal cluster` uses this to simulate a WAN on one machine, without privileges and without changing production code: a
+`boreal sandbox` uses this to simulate a WAN on one machine, without privileges and without changing production code: a
 `Network`, a `WallClock` and a `Disk` (`deploy.server.sandbox.faulty_disk`) replace the host's (`journal.environment`).
 In a fleet, a host and all its nodes share one file, and the peers are the other hosts (`deploy.control.fleet.local`).
 

@@ -64,7 +64,7 @@ _NODES_MAX = 99
 """With more nodes, the three series of ports would overlap."""
 _NO_LEADER = (
     "the cluster currently has no leader, which needs a majority of the nodes; check `boreal cluster status`, then run "
-    "`boreal cluster revive`, `resume` or `heal`"
+    "`boreal sandbox revive`, `resume` or `heal`"
 )
 _DURATION = re.compile(r"([+-]?\d+(?:\.\d+)?)(us|ms|s)?")
 _UNIT_US = {"us": 1, "ms": 1000, "s": 1_000_000, None: 1000}
@@ -77,7 +77,7 @@ class ClusterError(BorealError):
 
 
 def _not_running(name: str) -> ClusterError:
-    return ClusterError(f"{name} is not running; `boreal cluster revive {name}` starts it")
+    return ClusterError(f"{name} is not running; `boreal sandbox revive {name}` starts it")
 
 
 class NodePlace(msgspec.Struct, frozen=True):
@@ -197,11 +197,11 @@ class LocalCluster:
             state = msgspec.json.decode((directory / _STATE).read_bytes(), type=ClusterState)
         except (FileNotFoundError, NotADirectoryError):
             raise ClusterError(
-                f"there is no local cluster in {directory}; run `boreal cluster start`, or give its path with --data"
+                f"there is no local cluster in {directory}; run `boreal sandbox start`, or give its path with --data"
             ) from None
         except msgspec.MsgspecError:
             raise ClusterError(
-                f"{directory / _STATE} is damaged; run `boreal cluster start --data DIR` with a new directory"
+                f"{directory / _STATE} is damaged; run `boreal sandbox start --data DIR` with a new directory"
             ) from None
         return cls(directory, state)
 
@@ -355,7 +355,7 @@ class LocalCluster:
         running = [each.name for each in self.nodes if each.is_member and not each.witness and self.process(each.name)]
         if not running:
             raise ClusterError(
-                f"the cluster in {self.directory} is not running; run `boreal cluster start` or `boreal cluster revive`"
+                f"the cluster in {self.directory} is not running; run `boreal sandbox start` or `boreal sandbox revive`"
             )
         leader = self.leader()
         return leader if leader in running else running[0]
@@ -363,7 +363,7 @@ class LocalCluster:
     def _elected(self) -> str:
         """Wait until a node other than a witness is the leader and return its name. Raise ClusterError on timeout."""
         if len(self.stopped()) == len(self.nodes):
-            raise ClusterError(f"the cluster in {self.directory} is not running; run `boreal cluster start`")
+            raise ClusterError(f"the cluster in {self.directory} is not running; run `boreal sandbox start`")
         deadline = time.monotonic() + ELECTION_SECONDS_MAX
         while (leader := self.leader()) is None or self.node(leader).witness:
             if time.monotonic() > deadline:

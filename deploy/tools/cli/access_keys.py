@@ -1,4 +1,4 @@
-"""The `boreal access-key` commands. They change the file of keys directly, so they need no running node or service."""
+"""The `boreal auth access-key` commands. They change the file of keys directly, so nothing has to be running."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The `boreal backup` and `boreal restore` commands."""
+"""The `boreal data backup` and `boreal data restore` commands."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ BASE_SECONDS_MIN = 600.0
 
 
 class DefaultCommandGroup(click.Group):
-    """A command group that treats `boreal backup TARGET` as `boreal backup take TARGET`."""
+    """A command group that treats `boreal data backup TARGET` as `boreal data backup take TARGET`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Insert the default subcommand if none is given."""
@@ -64,7 +64,7 @@ _data = option(
 )
 key_option = file_option(
     "--key",
-    help="Secret key for an encrypted backup: a file from `boreal backup key` or age-keygen, or an SSH private key.",
+    help="Secret key for an encrypted backup: from `boreal data backup key` or age-keygen, or an SSH private key.",
 )
 restore_point_option = click.option(
     "--at",
@@ -109,7 +109,7 @@ def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
 
 @click.group(cls=DefaultCommandGroup)
 def backup() -> None:
-    """Back up a node's journal: `boreal backup TARGET`.
+    """Back up a node's journal: `boreal data backup TARGET`.
 
     TARGET is a directory or a bucket URL such as s3://bucket/folder. Bucket credentials and settings come from the
     provider's standard environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.

@@ -1,4 +1,4 @@
-"""The `boreal branch` command."""
+"""The `boreal data branch` command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The `boreal debug bundle` command."""
+"""The `boreal node debug bundle` command."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def bundle(
     Run this on the node's host, as root or as the user that runs the node. It also works if the node has stopped or
     hangs. Parts that cannot be collected are skipped and listed.
     """
-    require_linux("`boreal debug bundle`")
+    require_linux("`boreal node debug bundle`")
     from deploy.server.debug.bundle import summary, take, write
     from deploy.server.debug.collectors import Subject
 

@@ -32,7 +32,7 @@ NODE_DIRECTORY = Path(Config().node.data_directory)
 CLUSTER_DIRECTORY = Path("./boreal-cluster")
 INSTALLED_SOCKETS = Path("/run/boreal")
 START_HINT = (
-    "Start a node with `boreal demo`, `boreal start` or `boreal cluster start`. If one is running, change to the "
+    "Start a node with `boreal demo`, `boreal start` or `boreal sandbox start`. If one is running, change to the "
     "directory in which it was started, or name it with --data DIR or a postgresql:// URL."
 )
 _UNTIL_EXIT = contextlib.ExitStack()

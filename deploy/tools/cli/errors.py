@@ -55,7 +55,7 @@ _ERRNO_HINTS = {
     (errno.ENOSPC, errno.EDQUOT, errno.EFBIG): "Free some disk space, or choose a path on another disk.",
     (errno.EMFILE, errno.ENFILE): "Raise the limit on open files (ulimit -n).",
     (errno.ENOMEM,): "Free some memory and try again.",
-    system.NO_KEY: "The directory is encrypted and locked. Start its node, or run `boreal key unlock --data DIR`.",
+    system.NO_KEY: "The directory is encrypted and locked. Start its node, or run `boreal auth key unlock --data DIR`.",
     (errno.EIO,): "Check the disk and the kernel log (dmesg).",
     (errno.EADDRINUSE,): (
         "Stop the program that uses the port (`ss -ltnp` names it), or choose other ports with --pg-port and "
@@ -69,7 +69,7 @@ _CLASS_HINTS: dict[type[BaseException], str] = {
     TimeoutError: "Check the address and any firewall, and that the node is not paused or overloaded.",
     tomllib.TOMLDecodeError: "Correct the file. It must be TOML, with lines such as: pg_port = 5433",
     UnicodeError: "Check that the input is the intended one, and convert it to UTF-8.",
-    CorruptData: "Keep the damaged files, and restore from a backup (`boreal restore --help`) or replace the node.",
+    CorruptData: "Keep the damaged files, and restore a backup (`boreal data restore --help`) or replace the node.",
 }
 _TYPE_NAMES = {
     "int": "an integer",
@@ -185,7 +185,7 @@ def _specific_hint(error: BaseException) -> str | None:
         if isinstance(cause, ssl.SSLCertVerificationError):
             return "Name the CA's certificate (--ca or sslrootcert), and use a host name that the certificate lists."
         if isinstance(cause, ssl.SSLError):
-            return "Check that the port uses TLS, and that certificate and key are matching PEM files (`boreal cert`)."
+            return "Check that the port uses TLS, and that certificate and key are matching PEM files."
         for numbers, text in _ERRNO_HINTS.items():
             if isinstance(cause, OSError) and cause.errno in numbers:
                 return text
@@ -288,7 +288,8 @@ def report_errors(command: click.Command) -> None:
         for child in command.commands.values():
             report_errors(child)
     run = command.callback
-    assert run is not None
+    if run is None:
+        return
 
     def reporting(**parameters: Any) -> None:
         try:

@@ -1,4 +1,4 @@
-"""The `boreal export` command."""
+"""The `boreal data export` command."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def export(target: str, url: str | None, tables: tuple[str, ...], **connection: 
     """Write tables at one snapshot as Parquet files.
 
     \b
-      boreal export ./parquet
-      boreal export s3://bucket/2026-01-31 -t orders -t sales.returns
+      boreal data export ./parquet
+      boreal data export s3://bucket/2026-01-31 -t orders -t sales.returns
 
     TARGET is an empty directory, or a URL with credentials in the environment as for backups. It gets the files
     SCHEMA/TABLE/part-N.parquet, and finally export.json, which lists them. The command needs the extra `analytics`, and

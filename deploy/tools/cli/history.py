@@ -1,4 +1,4 @@
-"""The `boreal history` commands."""
+"""The `boreal data history` commands."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ def history() -> None:
 def show(url: str | None, limit: int, **connection: Any) -> None:
     """List the latest changes to rows, newest first.
 
-    `boreal undo` takes the txid. For the values, or to filter the changes, query sys.journal (docs/guides/history.md).
-    The command finds the node as `boreal sql` does.
+    `boreal data undo` takes the txid. For the values, or to filter the changes, query sys.journal
+    (docs/guides/history.md). The command finds the node as `boreal sql` does.
     """
     columns = 'committed_at, txid, username, operation, "schema", "table", key'
     query = f"SELECT {columns} FROM sys.journal ORDER BY position DESC LIMIT {limit}"

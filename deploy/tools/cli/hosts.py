@@ -1,4 +1,4 @@
-"""The `boreal hosts` commands."""
+"""The `boreal fleet` commands that reach the hosts of an inventory over SSH."""
 
 from __future__ import annotations
 
@@ -32,7 +32,6 @@ def hosts() -> None:
 
     The hosts are described in one inventory file (see docs/guides/fleet.md).
     """
-    require_linux("`boreal hosts`")
 
 
 def _connect(file: Path, package: Path | None = None) -> Rollout:
@@ -41,6 +40,7 @@ def _connect(file: Path, package: Path | None = None) -> Rollout:
     from deploy.hosts.package import build
     from deploy.hosts.rollout import Rollout
 
+    require_linux("`boreal fleet deploy`")
     inventory, kept, keep = read_inventory(file), state_directory(file), click.get_current_context().with_resource
     sockets = Path(keep(tempfile.TemporaryDirectory(prefix="boreal-ssh-")))
 
@@ -127,6 +127,7 @@ def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
     """
     from deploy.hosts.package import build
 
+    require_linux("`boreal fleet deploy`")
     click.echo(build(directory, further))
 
 

@@ -1,4 +1,4 @@
-"""The `boreal import` command."""
+"""The `boreal data import` command."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ def import_database(
     """Move a running PostgreSQL database into Boreal.
 
     \b
-      boreal import postgresql://admin@db.example.com/shop -d shop
-      boreal import postgresql://admin@db.example.com/shop -d shop --cut-over
+      boreal data import postgresql://admin@db.example.com/shop -d shop
+      boreal data import postgresql://admin@db.example.com/shop -d shop --cut-over
 
     The command reports what Boreal does not support, copies the schema and the rows into an empty database, and then
     follows the source's changes. Run it again to resume after an interruption. To finish, stop the application's

@@ -1,4 +1,4 @@
-"""The `boreal key` commands, for encryption at rest."""
+"""The `boreal auth key` commands, for encryption at rest."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def key() -> None:
 
     See docs/guides/encryption.md.
     """
-    require_linux("`boreal key`")
+    require_linux("`boreal auth key`")
 
 
 @key.command()
@@ -68,7 +68,7 @@ def rotate(data: Path, kms_key: str) -> None:
         click.echo("Change the node's kms_key to this key before its next start.")
     click.echo(
         "Before you retire the former key or version, rotate the other nodes, and each backup that it protects: "
-        f"boreal key rotate-backup {backup.target if backup else 'TARGET'} --kms-key {uri}"
+        f"boreal auth key rotate-backup {backup.target if backup else 'TARGET'} --kms-key {uri}"
     )
     for path in update_branches(data):
         click.echo(f"branch {path} was not changed; rotate it too, or delete it")
@@ -108,5 +108,5 @@ def _encrypted(data: Path) -> Path:
     from deploy.server.keys.directory import kms_key_of
 
     if not kms_key_of(data):
-        raise CommandError(f"{data} is not encrypted", "Check --data, or run `boreal key encrypt`.")
+        raise CommandError(f"{data} is not encrypted", "Check --data, or run `boreal auth key encrypt`.")
     return data

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import importlib
 import json
 import os
@@ -31,9 +32,9 @@ from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.server.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
 from deploy.tools.cli.access_keys import access_key
+from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
 from deploy.tools.cli.branch import branch
-from deploy.tools.cli.cluster import cert, cluster, member, storage, token
 from deploy.tools.cli.debug import debug
 from deploy.tools.cli.discovery import admin_directory, running_directory
 from deploy.tools.cli.errors import (
@@ -52,9 +53,11 @@ from deploy.tools.cli.hosts import hosts
 from deploy.tools.cli.import_command import import_database
 from deploy.tools.cli.key import key as key_commands
 from deploy.tools.cli.mcp import mcp
+from deploy.tools.cli.node import member, storage
 from deploy.tools.cli.options import directory_option, file_option, json_option, option, seconds_option
+from deploy.tools.cli.sandbox import sandbox
 from deploy.tools.cli.serve import serve
-from deploy.tools.cli.service import service
+from deploy.tools.cli.service import cluster, service
 from deploy.tools.cli.sql import sql
 from deploy.tools.cli.undo import undo
 from deploy.tools.cli.usage import usage
@@ -69,12 +72,9 @@ Prepare = Callable[["Node"], Awaitable[str]]
 """Runs once the node has started, and returns the text to print after the ready line."""
 
 SECTIONS = {
-    "Run a database": ("demo", "start", "drain", "cluster"),
-    "Work with data": ("sql", "history", "undo", "branch", "import", "export", "mcp"),
-    "Monitor and troubleshoot": ("status", "usage", "verify", "debug"),
-    "Deploy and back up": ("hosts", "member", "storage", "backup", "restore"),
-    "Run serverless clusters": ("serve", "service", "fleet"),
-    "Manage credentials and encryption": ("cert", "token", "access-key", "key"),
+    "Run a node or a fleet": ("demo", "start", "serve", "status", "stop"),
+    "Use a database": ("cluster", "sql", "data", "mcp"),
+    "Administer and test": ("fleet", "node", "auth", "service", "sandbox"),
 }
 """The commands under each heading of the help."""
 
@@ -84,18 +84,10 @@ class _Commands(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write each section, with summaries that are wrapped instead of cut off."""
-        width = max(map(len, self.commands))
+        width = max(len(name) for names in SECTIONS.values() for name in names)
         for heading, names in SECTIONS.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), self.commands[name].get_short_help_str(120)) for name in names])
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return the command, or None. Raise UsageError for a synonym, since click suggests only similar spellings."""
-        if cmd_name in ("stop", "shutdown") and not ctx.resilient_parsing:
-            ctx.fail(
-                f"No such command '{cmd_name}'. To stop a node, run `boreal drain`, or press Ctrl-C where it runs."
-            )
-        return super().get_command(ctx, cmd_name)
 
 
 def _show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
@@ -316,7 +308,7 @@ def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *
     return f"{state}: psql -h {config.ports.pg_host} -p {pg_port} -U postgres postgres   ({http})"
 
 
-@main.command()
+@click.command()
 @option(
     "--data",
     "data_directory",
@@ -442,7 +434,7 @@ def _fetch_status(url: str, ca: str | None) -> NodeStatus:
     "--timeout", "seconds_max", type=NumberRange(0, 86_400), default=60.0, help="How long to wait for the node to stop."
 )
 @json_option
-def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
+def stop(data_directory: str, seconds_max: float, as_json: bool) -> None:
     """Stop a running node after its open transactions have finished.
 
     Sends SIGTERM to the node that uses the data directory and waits for it to exit. Unlike `boreal sql` and
@@ -465,9 +457,29 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
     click.echo(json.dumps({**fields, "stopped": True}) if as_json else f"process {process} has drained and stopped")
 
 
-for _command in (
-    access_key, backup, branch, restore, cert, cluster, debug, export, history, hosts, import_database, key_commands,
-    mcp, member, storage, serve, fleet, service, sql, token, undo, usage,
-):  # fmt: skip
+def _add_alias(group: click.Group, command: click.Command, name: str | None = None) -> None:
+    """Let a group accept a command under the name that release 0.1 gave it, without listing it in the help."""
+    alias = copy.copy(command)
+    alias.hidden = True
+    group.add_command(alias, name)
+
+
+_GROUPS = (
+    click.Group(
+        "data",
+        [backup, branch, export, history, import_database, restore, undo, usage, verify],
+        help="Back up, restore, import, export and check data, and show or undo its changes.",
+    ),
+    click.Group("node", [debug, member, storage], help="Diagnose a node, and manage members and storage nodes."),
+    click.Group("auth", [access_key, cert, key_commands, token], help="Manage credentials and encryption keys."),
+)
+for _command in (*_GROUPS, cluster, fleet, mcp, sandbox, serve, service, sql):
     main.add_command(_command)
+for _name in ("check", "deploy", "logs", "package", "upgrade"):
+    fleet.add_command(hosts.commands[_name])
+for _command in (hosts, *(each for group in _GROUPS for each in group.commands.values())):
+    _add_alias(main, _command)
+for _command in (*sandbox.commands.values(), stop):
+    _add_alias(cluster, _command)
+_add_alias(main, stop, "drain")
 report_errors(main)

@@ -1,4 +1,4 @@
-"""The conversion of tables to Parquet files, for `boreal export`.
+"""The conversion of tables to Parquet files, for `boreal data export`.
 
     one REPEATABLE READ transaction ──COPY as CSV──▶ a temporary file ──DuckDB──▶ a Parquet file ──▶ the target
 

@@ -47,6 +47,11 @@ def service(data: Path | None) -> None:
     """
 
 
+@click.group()
+def cluster() -> None:
+    """Create, list, branch and delete the clusters of a fleet."""
+
+
 _cluster = click.argument("identifier", metavar="CLUSTER")
 _region = option("--region", metavar="NAME", help="Region of a fleet, unless an endpoint or an ARN names it.")
 _user = option("-U", "--user", default="admin", metavar="ROLE", help="Role to connect as.")

@@ -1,4 +1,4 @@
-"""The `boreal undo` command."""
+"""The `boreal data undo` command."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
 
     \b
       boreal sql -c "SELECT DISTINCT txid, username FROM sys.journal WHERE \\"table\\" = 'account'"
-      boreal undo 1841234567890123777
+      boreal data undo 1841234567890123777
 
     The command prints the statements that reverse the transaction, asks for confirmation, and runs them in one
     transaction. It changes nothing if any of the rows has changed since, even while it waits for the answer. It finds

@@ -1,4 +1,4 @@
-"""The `boreal usage` command, which prints sys.usage with prices."""
+"""The `boreal data usage` command, which prints sys.usage with prices."""
 
 from __future__ import annotations
 
@@ -97,9 +97,9 @@ def usage(
     """Print a cluster's use of DPUs and storage, and their cost.
 
     \b
-      boreal usage
-      boreal usage --by day --by application --since 2026-03-01 --until 2026-03-08
-      boreal usage --prices prices.toml --json
+      boreal data usage
+      boreal data usage --by day --by application --since 2026-03-01 --until 2026-03-08
+      boreal data usage --prices prices.toml --json
 
     A TIME is 2026-03-01 or 2026-03-01T14:00, in UTC; the period is widened to whole hours. The node is found as by
     `boreal sql`. The output covers the roles whose sessions the connecting role may see.

@@ -1,1 +1,1 @@
-"""`boreal import`: moves a running PostgreSQL database into Boreal. Start reading at `run.py`."""
+"""`boreal data import`: moves a running PostgreSQL database into Boreal. Start reading at `run.py`."""

@@ -64,7 +64,7 @@ ReportBytes = Callable[[str, int, int], None]
 
 @dataclass(frozen=True)
 class Options:
-    """The arguments of `boreal import`. `source` and `target` are libpq connection strings."""
+    """The arguments of `boreal data import`. `source` and `target` are libpq connection strings."""
 
     source: str
     target: str
@@ -137,7 +137,7 @@ def run(options: Options) -> None:
             with _sessions(options) as (origin, target), ExitStack() as stack:
                 return _Attempt(options, plan, origin, target, ProgressStore(target, token), stack).run()
         except Replaced:
-            return options.say("Another `boreal import` has taken over.")
+            return options.say("Another `boreal data import` has taken over.")
         except psycopg.Error as error:
             if time.monotonic() - started > sum(RETRY_SECONDS):
                 pauses = iter(RETRY_SECONDS)

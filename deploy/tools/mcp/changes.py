@@ -213,7 +213,7 @@ def undo(
     """Show the SQL that reverses a committed transaction or, with `apply`, reverse it.
 
     Fails, with the keys, if later transactions changed the same rows; undo those first. A transaction with DDL cannot
-    be undone. If writes are not allowed, a person can apply the result with `boreal undo TXID`.
+    be undone. If writes are not allowed, a person can apply the result with `boreal data undo TXID`.
     """
     reason = f"undo of transaction {txid}"
     with call.session("off" if apply else "on", reason=reason) as session:
@@ -224,7 +224,9 @@ def undo(
         session.value("BEGIN")
         inverse = session.records("SELECT * FROM sys.undo_sql($1) AS u (sql)", txid, rows_max=UNDO_STATEMENTS_MAX)
         if call.is_cut:
-            raise Failure("The transaction is too large for this tool, and nothing was changed. Use `boreal undo`.")
+            raise Failure(
+                "The transaction is too large for this tool, and nothing was changed. Use `boreal data undo`."
+            )
         for each in inverse:
             session.value(str(each["sql"]))
         return {"undone": txid, "txid": _commit(call, session, reason, undo_of=txid)}

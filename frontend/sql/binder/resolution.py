@@ -89,7 +89,7 @@ def resolve_operator(
         if result is not None and not binding.follows_path:
             _warn_of_path(binding, name, result, find_operator(binding, name, left, right, position))
             result = None
-        # The statements of `boreal import` and sys.undo_sql compare keys under any search path.
+        # The statements of `boreal data import` and sys.undo_sql compare keys under any search path.
         if result is None and (name == "=" or not binding.follows_path):
             result = find_operator(binding, name, left, right, position)
             if result is not None and binding.follows_path:

@@ -86,7 +86,7 @@ class Exclusion:
             transaction.lock(group, EXCLUSIVE)
         own = self._entries_at + b"".join(encoded) + key[PREFIX_LENGTH:]
         for other in self._candidates(transaction, values, group, own, key):
-            stored = transaction.get(other)  # None only in the damaged tables that `boreal verify` reads
+            stored = transaction.get(other)  # None only in the damaged tables that `boreal data verify` reads
             theirs = None if stored is None else self._key_of(self._decode(stored), context)
             if theirs is not None and self._conflict(values, theirs, context):
                 transaction.find(other)  # Wait for a transaction that is changing the row.

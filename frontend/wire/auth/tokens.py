@@ -1,6 +1,6 @@
 """Signed login tokens: the holder of a private key can authorize logins as a role for a limited time.
 
-    boreal token --role app --expires 15m ──▶ eyJhbGci… ──as password, inside TLS──▶ node with the public key
+    boreal auth token --role app --expires 15m ──▶ eyJhbGci… ──as password, inside TLS──▶ node with the public key
 
 A token is a JSON Web Token (RFC 7519) with an Ed25519 signature (RFC 8037), so other programs can create and read
 tokens. `sub` is the role, `aud` is the cluster, and `iat` and `exp` delimit the validity period. Nodes store only
@@ -72,7 +72,7 @@ def load_public_keys(file: Path) -> list[Ed25519PublicKey]:
     keys = [serialization.load_pem_public_key(part.lstrip() + _END) for part in parts]
     found = [key for key in keys if isinstance(key, Ed25519PublicKey)]
     if len(found) < len(keys):
-        raise ValueError(f"{file}: one of the keys is not an Ed25519 key (see `boreal cert token-key`)")
+        raise ValueError(f"{file}: one of the keys is not an Ed25519 key (see `boreal auth cert token-key`)")
     return found
 
 

@@ -41,7 +41,7 @@ def count_changes(events: Sequence[Event]) -> Placement:
 
 
 def verify(cluster: LocalCluster) -> list[str]:
-    """Wait until every replica serves, run `boreal verify --cluster --tables`, and return the problems found."""
+    """Wait until every replica serves, run `boreal data verify --cluster --tables`, and return the problems found."""
     deadline, member = time.monotonic() + SETTLE_SECONDS_MAX, cluster.nodes[0].name
     while True:
         status = cluster.status(member, SETTLE_SECONDS_MAX)
@@ -54,4 +54,4 @@ def verify(cluster: LocalCluster) -> list[str]:
         time.sleep(0.5)
     command = [sys.executable, "-m", "deploy.cli", "verify", "--cluster", "--tables", "--data"]
     done = subprocess.run([*command, cluster.data(member)], capture_output=True, text=True, check=False)
-    return [f"boreal verify --cluster: {done.stdout}{done.stderr}"] if done.returncode else []
+    return [f"boreal data verify --cluster: {done.stdout}{done.stderr}"] if done.returncode else []

@@ -41,7 +41,7 @@ class Plan:
 
     Attributes:
         seconds: How long the nemesis injects faults.
-        wan: Round-trip times, in the format of `boreal cluster start --wan`.
+        wan: Round-trip times, in the format of `boreal sandbox start --wan`.
         kinds: Names of the faults to inject. Empty means all.
         regions: Number of regions.
         witness: Whether one node is a witness.

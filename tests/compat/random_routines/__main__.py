@@ -1,7 +1,7 @@
 """Run random routines and triggers on Boreal and on PostgreSQL, and print the differences.
 
 Usage: `python -m tests.compat.random_routines --minutes 60`. Cases run in rounds, each on a new node that
-`boreal verify` checks afterward. Rounds alternate between an ordinary node and one with tiny thresholds
+`boreal data verify` checks afterward. Rounds alternate between an ordinary node and one with tiny thresholds
 (`tests.tiny_thresholds`), which preempts or forks nearly every statement and spills write buffers. The exit status is 1
 if anything differs.
 """
@@ -36,7 +36,7 @@ def run_round(seeds: Iterable[int], oracle: str, counts: Counter[str], *, is_tin
                 yield str(difference)
         server.stop()
         if not (report := server.verify())["ok"]:
-            yield f"boreal verify: {report}"
+            yield f"boreal data verify: {report}"
         if "Traceback" in (log := server.log.read_text()):
             yield log
 

@@ -102,7 +102,7 @@ class _Session:
 
 
 class Case:
-    """One seed's schema and sessions. Its schema stays in Boreal, for `boreal verify`.
+    """One seed's schema and sessions. Its schema stays in Boreal, for `boreal data verify`.
 
     Args:
         counts: Receives the number of statements, of lock waits, and of each SQLSTATE.

@@ -1,4 +1,4 @@
-"""What `boreal hosts` decides for a fleet, given made-up facts. tests/hosts/test_fleet.py uses real hosts."""
+"""What `boreal fleet deploy` decides for a fleet, given made-up facts. tests/hosts/test_fleet.py uses real hosts."""
 
 from __future__ import annotations
 

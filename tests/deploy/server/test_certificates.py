@@ -1,4 +1,4 @@
-"""Tests of `boreal cert` and the TLS contexts built from its files: which peers are accepted, and under what name.
+"""Tests of `boreal auth cert` and the TLS contexts built from its files: which peers are accepted, and under what name.
 
 Method: real TLS handshakes over memory buffers, with certificates from the same CA, from another CA, or none.
 """

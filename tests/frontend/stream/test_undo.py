@@ -1,4 +1,4 @@
-"""sys.undo_sql, `boreal undo`, and SET CONSTRAINTS ALL DEFERRED NO ACTION, which their statements rely on.
+"""sys.undo_sql, `boreal data undo`, and SET CONSTRAINTS ALL DEFERRED NO ACTION, which their statements rely on.
 
 Goal: an undo restores exactly the earlier rows, or changes nothing and says why.
 

@@ -227,7 +227,7 @@ function Figures({ status }) {
         <${Card} title="Journal"><${Facts} items=${journal} /><//>
         <${Card} title="Backups">
           ${status.backup_at ? html`<${Facts} items=${[["Complete up to", status.backup_at]]} />` : html`
-            <${Empty} title="None from this node"><p>Start one with <code>boreal backup</code>.</p><//>`}
+            <${Empty} title="None from this node"><p>Start one with <code>boreal data backup</code>.</p><//>`}
         <//>`}
     </div>`;
 }

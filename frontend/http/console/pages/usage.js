@@ -1,4 +1,4 @@
-// The Usage page: sys.usage, priced as `boreal usage` prices it.
+// The Usage page: sys.usage, priced as `boreal data usage` prices it.
 
 import { Chart } from "../chart.js";
 import { Card, Empty, Facts, Field, Loaded, Notice, Page, Table } from "../components.js";

@@ -1,4 +1,4 @@
-"""The integrity check of `boreal verify`: indexes, constraints and row counts against the rows of their tables.
+"""The integrity check of `boreal data verify`: indexes, constraints and row counts against the rows of their tables.
 
 Each table is scanned once. Every index entry that a row should have is looked up, and the hits are counted; an index
 with more entries than hits is scanned again to name the stale ones. Uniqueness is derived from the rows, because a

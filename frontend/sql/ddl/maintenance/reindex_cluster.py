@@ -1,7 +1,7 @@
 """REINDEX and CLUSTER.
 
-Every form rebuilds indexes from the table's rows, which repairs the index damage that `boreal verify` finds. A table is
-rewritten instead if its keys were computed by another version of ICU, or if its index ids are nearly used up.
+Every form rebuilds indexes from the table's rows, which repairs the index damage that `boreal data verify` finds. A
+table is rewritten instead if its keys were computed by another version of ICU, or if its index ids are nearly used up.
 
 With CONCURRENTLY, a job builds a copy of the index (index_jobs.py), while the index goes on serving queries and
 constraints. A last transaction gives the copy's entries to the index, and drops the copy.

@@ -1,7 +1,7 @@
 """What partitions and inheritance children get from a parent: copies of its columns, indexes and constraints.
 
 Each partition has its own copy of an index or constraint, whose `parent` field names the original. Row writers, index
-builds and `boreal verify` therefore treat a partition like any table. An equivalent index or constraint that the
+builds and `boreal data verify` therefore treat a partition like any table. An equivalent index or constraint that the
 partition already has becomes the copy.
 
 An inheritance child gets only columns and checks. They can come from several parents, and so correspond by name.

@@ -228,7 +228,7 @@ def test_restore_needs_an_empty_directory_and_an_incomplete_one_does_not_start(
     with pytest.raises(BackupError, match="is not empty: it holds journal"):
         restored(history.backup, directory)
     (directory / RESTORING_NAME).touch()
-    with pytest.raises(RuntimeError, match="did not complete: run `boreal restore` again"), Server(tmp_path):
+    with pytest.raises(RuntimeError, match="did not complete: run `boreal data restore` again"), Server(tmp_path):
         pass
     (directory / "log").unlink(missing_ok=True)
     assert restored(history.backup, directory).position == ROWS + 2

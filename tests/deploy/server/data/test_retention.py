@@ -2,8 +2,8 @@
 
 Method: `choose` is tested against its specification. Then a node with a very short retention runs in this process while
 clients write, read history and follow the change stream. The node is killed, its storage view is damaged and deleted,
-and its base snapshot is deleted. After each start the tables must hold what the clients wrote, and `boreal verify` must
-pass.
+and its base snapshot is deleted. After each start the tables must hold what the clients wrote, and `boreal data verify`
+must pass.
 """
 
 from __future__ import annotations

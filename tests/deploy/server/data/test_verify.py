@@ -1,4 +1,4 @@
-"""`boreal verify` checks indexes, constraints and row counts against the rows.
+"""`boreal data verify` checks indexes, constraints and row counts against the rows.
 
 Method: a data directory in which an earlier build committed duplicates (kept/duplicates.sql), repaired with the
 statements of docs/guides/troubleshoot.md; and a healthy database into which one faulty event at a time is applied.

@@ -1,4 +1,4 @@
-"""`boreal debug bundle` collects diagnostics from a healthy, hung or stopped node, and contains no user data.
+"""`boreal node debug bundle` collects diagnostics from a healthy, hung or stopped node, and contains no user data.
 
 Method: run real nodes with all logging enabled, and put one marker word into every value, statement and password. Then
 search the bundle for that word and for the node's tokens and keys.

@@ -95,7 +95,7 @@ def test_backup_that_a_rotation_left_out(
     monkeypatch.setattr(fscrypt, "write_wrapped_key", lambda _, key: wrapped.append(key))
     monkeypatch.setattr(directory, "forbid_core_dumps", lambda: None)
     monkeypatch.setattr(logs, "configure", lambda: None)
-    advice, status = f"boreal key rotate-backup {target} --kms-key {new}", healthy()
+    advice, status = f"boreal auth key rotate-backup {target} --kms-key {new}", healthy()
 
     def boreal(*words: object) -> str:
         caplog.clear()

@@ -1,4 +1,4 @@
-"""`boreal member recover` keeps every transaction that had reached the survivor."""
+"""`boreal node member recover` keeps every transaction that had reached the survivor."""
 
 from __future__ import annotations
 

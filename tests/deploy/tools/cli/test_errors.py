@@ -56,10 +56,10 @@ sql -c x postgresql://127.0.0.1:{ssh} | did not complete a PostgreSQL login | Po
 sql -c x postgresql://mona:secret@host:port | invalid host or port | postgresql://ROLE@
 sql -c x postgresql://host?sslmode=maybe | sslmode maybe | verify-full
 sql -c x --data missing | no node is running in missing | `boreal demo`
-sql -c x --data cluster | is not running | `boreal cluster start`
-sql -c x --data cluster --node n1 | n1 is not running | `boreal cluster revive n1`
+sql -c x --data cluster | is not running | `boreal sandbox start`
+sql -c x --data cluster --node n1 | n1 is not running | `boreal sandbox revive n1`
 sql -c x --data cluster --node n3 | n3 is a witness | n1, n2
-sql -c x --node n1 | no local cluster | `boreal cluster start`
+sql -c x --node n1 | no local cluster | `boreal sandbox start`
 sql -c x -h 127.0.0.1 -p {closed} | port {closed}: connection refused | `boreal start`
 sql -c x -p 1 --data cluster | in only one way | --host and --port
 sql SELECT 1 | put the SQL in quotes | -c
@@ -72,34 +72,34 @@ start --config wrong.toml | pg_port: must be an integer, not a string | Correct 
 demo --pg-port 99999 | pg_port: must be an integer <= 65535 | Correct the setting
 history show products | not a postgresql:// URL | ROLE@HOST
 verify --data missing | holds no journal | --data
-stop | No such command | `boreal drain`
+stop | No such command | `boreal stop`
 drain --data missing | no node is running | --data
 drain --data text | not a directory | Name a directory
 member lead --data missing | no node is running | `boreal start`
 member remove n1 --data junk | not in the expected format | `boreal status`
 backup target --data cluster | holds a local cluster | cluster/n1/data
-status --data cluster | is not running | `boreal cluster start`
-storage drain s1 --data cluster | is not running | `boreal cluster start`
+status --data cluster | is not running | `boreal sandbox start`
+storage drain s1 --data cluster | is not running | `boreal sandbox start`
 cluster start --data cluster --gateways 2 --set cache_bytes=5 | --gateways is 0, not 2; cache_bytes is | cluster join
 cluster start --data text | already exists | another path
 cluster start --data new --set color=red | there is no setting color | Correct the setting
 cluster status --data junk | cluster.json is damaged | new directory
-cluster kill leader --data cluster | is not running | `boreal cluster start`
+cluster kill leader --data cluster | is not running | `boreal sandbox start`
 cluster kill n9 --data cluster | there is no node n9 | n1, n2, n3
-cluster join n4 --data cluster | is not running | `boreal cluster start`
+cluster join n4 --data cluster | is not running | `boreal sandbox start`
 cluster skew n1 --by soon --data cluster | not a valid duration | write 12ms
 cert ca --out new --days 99999999 | --days | 36500
-cert node n9 --host h --ca junk --out new | not in PEM format | `boreal cert ca
+cert node n9 --host h --ca junk --out new | not in PEM format | `boreal auth cert ca
 cert node n9 --host hôte --ca cluster/certificates --out new | not a valid name | use ASCII
 cert client a/b --ca cluster/certificates --out new | cannot name a certificate | no slash
-token --role mona --key text | not in PEM format | `boreal cert token-key`
-backup list missing | holds no backup | `boreal backup TARGET`
+token --role mona --key text | not in PEM format | `boreal auth cert token-key`
+backup list missing | holds no backup | `boreal data backup TARGET`
 backup list ftp://host | ftp://host | s3://bucket/folder
-backup verify junk --key text | does not contain | `boreal backup key`
+backup verify junk --key text | does not contain | `boreal data backup key`
 backup expire junk --keep nan | nan is not a number | --help
 backup key text | already exists | another path
 restore junk --data new | is damaged | another copy
-restore junk --at soon | neither a position nor a time | `boreal restore --help`
+restore junk --at soon | neither a position nor a time | `boreal data restore --help`
 hosts status wrong.toml | there is no setting pg_port | Correct the setting
 hosts check binary | not valid UTF-8 | convert it
 """
@@ -134,7 +134,7 @@ def broken_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[No
     Path("junk").mkdir()
     for name in ("control.json", "cluster.json", "ca.pem", "boreal-backup.json"):
         Path("junk", name).write_text("junk")
-    umask = os.umask(0o022)  # `boreal restore` changes it
+    umask = os.umask(0o022)  # `boreal data restore` changes it
     yield
     os.umask(umask)
 
@@ -174,7 +174,7 @@ def test_a_demo_that_cannot_start_prints_an_error_and_a_hint(tmp_path: Path) -> 
     error, hint = done.stderr.splitlines()
     assert error == f"Error: data directory {tmp_path} is in use by process {os.getpid()}"
     assert hint.startswith("Hint: ")
-    assert f"`boreal drain --data {tmp_path}`" in hint
+    assert f"`boreal stop --data {tmp_path}`" in hint
 
 
 def test_a_failed_search_says_where_it_looked(ports: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -226,7 +226,9 @@ def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: py
 
 def test_the_help_lists_every_command_once_with_its_whole_summary() -> None:
     sections = CliRunner().invoke(main, ["--help"], terminal_width=60).output.partition("Run a database:")[2]
-    assert sorted(re.findall(r"^  (\S+)", sections, re.MULTILINE)) == sorted(main.commands)
+    assert sorted(re.findall(r"^  (\S+)", sections, re.MULTILINE)) == sorted(
+        name for name, each in main.commands.items() if not each.hidden
+    )
     assert "..." not in sections
 
 

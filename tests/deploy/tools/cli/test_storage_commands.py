@@ -14,8 +14,8 @@ from deploy.server.backup.range_copies import scratch_directory
 from deploy.server.backup.target import BackupError
 from deploy.server.data_directory import SCRATCH_PREFIX, remove_abandoned_scratch
 from deploy.server.monitoring.status import _storage_tables
-from deploy.tools.cli.cluster import drain_warning
 from deploy.tools.cli.errors import exit_on_sigterm, explain
+from deploy.tools.cli.node import drain_warning
 from journal.errors import NodeFatal
 from storage.ranges.reports import NodeOverview, Overview, RangeOverview
 

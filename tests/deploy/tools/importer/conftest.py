@@ -1,4 +1,4 @@
-"""The servers that the tests of `boreal import` share. They create roles, so they do not use those of the session."""
+"""The servers that the importer's tests share. They create roles, so they do not use those of the session."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ TABLES = """SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_names
 
 
 class Command:
-    """A running `boreal import`."""
+    """A running `boreal data import`."""
 
     def __init__(self, arguments: list[str], variables: dict[str, str], log: Path) -> None:
         self._log = log

@@ -1,4 +1,4 @@
-"""`boreal import` reports what it cannot carry over, and otherwise ends with the source's rows in Boreal.
+"""`boreal data import` reports what it cannot carry over, and otherwise ends with the source's rows in Boreal.
 
 Method: the real command moves databases from a real PostgreSQL, whose contents are the expected values. Tests that need
 changes in one batch make them while no import is running.

@@ -1,4 +1,4 @@
-"""`boreal import` of a PostgreSQL under pgbench ends with equal tables, however often it is killed.
+"""`boreal data import` of a PostgreSQL under pgbench ends with equal tables, however often it is killed.
 
 Method: pgbench's default script runs on the source until the cut-over. Its history table has no key, so a lost or
 repeated change stays visible, and the import must not have copied that table again to hide it. `make fuzz` prints the

@@ -1,16 +1,11 @@
-"""The `boreal cert`, `token`, `member` and `cluster` commands: credentials, membership and local clusters.
-
-Each command imports its implementation when it runs, so that `boreal status` does not load cryptography and aiohttp.
-"""
+"""The `boreal sandbox` commands: a cluster on this machine, and fault injection."""
 
 from __future__ import annotations
 
 import contextlib
-import os
 import signal
 import sys
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -19,326 +14,23 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from deploy.server.admin.api import DrainOrder, LeaderOrder, MemberOrder, fetch_node_state, send_admin_request
 from deploy.server.data_directory import holder, lock
-from deploy.tools.cli.access_keys import key_from_environment
 from deploy.tools.cli.discovery import (
     CLUSTER_DIRECTORY,
-    NODE_DIRECTORY,
-    admin_directory,
     data_option,
     program,
-    running_directory,
     sql_command,
 )
 from deploy.tools.cli.errors import CommandError, NumberRange
-from deploy.tools.cli.options import directory_option, file_option, option, seconds_option, wan_option
+from deploy.tools.cli.options import directory_option, option, seconds_option, wan_option
 
 if TYPE_CHECKING:
     from rich.table import Table
 
     from deploy.server.monitoring.status import NodeStatus
     from deploy.server.sandbox.local_cluster import LocalCluster
-    from storage.ranges.reports import Overview
 
 BASE_PORT_DEFAULT = 5440
-DAYS_MAX = 36_500
-
-
-# ── certificates ──────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-@click.group()
-def cert() -> None:
-    """Create certificates and token signing keys.
-
-    Certificates authenticate cluster members to each other, and clients to the cluster.
-    """
-
-
-@cert.command("ca")
-@directory_option("--out", required=True, help="Output directory for ca.pem and ca.key.")
-@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: ten years].")
-def cert_ca(out: Path, days: int | None) -> None:
-    """Create a certificate authority (CA).
-
-    Keep ca.key off the nodes: anyone who has it can issue member certificates.
-    """
-    from deploy.server.certificates import AUTHORITY_DAYS, make_authority
-
-    make_authority(out, days=days or AUTHORITY_DAYS)
-    click.echo(f"written: {out}/ca.pem, {out}/ca.key")
-
-
-@cert.command("node")
-@click.argument("name")
-@click.option(
-    "--host",
-    "hosts",
-    multiple=True,
-    required=True,
-    metavar="ADDRESS",
-    help="Address at which other members connect to the node; may be repeated.",
-)
-@directory_option("--ca", required=True, help="Directory of the CA.")
-@directory_option("--out", required=True, help="Output directory.")
-@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 825].")
-def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int | None) -> None:
-    """Create a certificate for node NAME.
-
-    Writes NAME.pem, NAME.key and a copy of ca.pem.
-    """
-    from deploy.server.certificates import NODE_DAYS, make_node
-
-    make_node(name, hosts, ca, out, days=days or NODE_DAYS)
-    click.echo(f"written: {out}/{name}.pem, {out}/{name}.key, {out}/ca.pem")
-
-
-@cert.command("client")
-@click.argument("role")
-@directory_option("--ca", required=True, help="Directory of the CA for client certificates.")
-@directory_option("--out", required=True, help="Output directory.")
-@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 365].")
-def cert_client(role: str, ca: Path, out: Path, days: int | None) -> None:
-    """Create a client certificate for logging in as ROLE.
-
-    Writes ROLE.pem, ROLE.key and a copy of ca.pem. The certificate cannot be used as a member certificate.
-    """
-    from deploy.server.certificates import CLIENT_DAYS, make_client
-
-    make_client(role, ca, out, days=days or CLIENT_DAYS)
-    click.echo(f"written: {out}/{role}.pem, {out}/{role}.key, {out}/ca.pem")
-
-
-@cert.command("token-key")
-@directory_option("--out", required=True, help="Output directory.")
-def cert_token_key(out: Path) -> None:
-    """Create a key pair for signing login tokens.
-
-    Writes token.key, for `boreal token`, and token.pem, for the nodes' token_keys_file setting.
-    """
-    from deploy.server.certificates import TOKEN_KEY, TOKEN_PUBLIC_KEY, make_token_key
-
-    make_token_key(out)
-    click.echo(f"written: {out}/{TOKEN_PUBLIC_KEY}, {out}/{TOKEN_KEY}")
-
-
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
-
-
-def _parse_lifetime_seconds(text: str) -> int:
-    """Parse a token lifetime such as 30s, 15m, 8h or 7d into seconds."""
-    number, unit = text[:-1], text[-1:]
-    if not (number.isdecimal() and number.isascii() and unit in _SECONDS and int(number)):
-        raise click.BadParameter(f"{text!r}: write 30s, 15m, 8h or 7d")
-    return int(number) * _SECONDS[unit]
-
-
-@click.command()
-@click.option("--role", required=True, metavar="NAME", help="Role that the token authenticates.")
-@option(
-    "--expires",
-    "seconds",
-    type=_parse_lifetime_seconds,
-    default="15m",
-    metavar="TIME",
-    help="Lifetime of the token, at most 7d.",
-)
-@file_option("--key", default="token.key", help="Signing key, from `boreal cert token-key`.")
-@option(
-    "--cluster",
-    default="boreal",
-    metavar="NAME",
-    help="Cluster in which the token is valid (the nodes' `cluster` setting).",
-)
-@click.option(
-    "--iam",
-    is_flag=True,
-    help="Make an IAM token, signed with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead of --key.",
-)
-@click.option(
-    "--endpoint", envvar="PGHOST", metavar="HOST", help="With --iam: the cluster's host name [default: $PGHOST]."
-)
-@click.option(
-    "--region",
-    envvar=["AWS_REGION", "AWS_DEFAULT_REGION"],
-    default="us-east-1",
-    metavar="NAME",
-    help="With --iam: the cluster's region [default: $AWS_REGION, or us-east-1].",
-)
-def token(role: str, seconds: int, key: Path, cluster: str, iam: bool, endpoint: str | None, region: str) -> None:
-    """Print a short-lived login token for a role.
-
-    Use the token as the password on connections for which hba_file specifies the `token` method. With --iam, it is
-    a token for the `iam` method and the dsql profiles, like that of `aws dsql generate-db-connect-auth-token`.
-    """
-    from deploy.server.certificates import load_token_key
-    from frontend.wire.auth.tokens import LIFE_SECONDS_MAX, sign
-
-    if seconds > LIFE_SECONDS_MAX:
-        raise click.BadParameter(
-            f"a token is valid for at most {LIFE_SECONDS_MAX // 86_400} days", param_hint="--expires"
-        )
-    for name in ("key", "cluster") if iam else ("endpoint", "region"):
-        if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
-            raise click.UsageError(f"--{name} {'cannot be combined with' if iam else 'requires'} --iam")
-    if not iam:
-        if os.environ.get("AWS_ACCESS_KEY_ID") and not key.exists():
-            raise CommandError(f"there is no signing key {key}", "To sign with AWS_ACCESS_KEY_ID instead, add --iam.")
-        click.echo(sign(load_token_key(key), role, cluster, seconds))
-        return
-    from frontend.wire.auth.iam import action_for
-    from frontend.wire.auth.sigv4 import create_token
-
-    if not endpoint:
-        raise click.UsageError("--iam requires --endpoint or PGHOST")
-    click.echo(create_token(*key_from_environment(), region, endpoint, action_for(role), seconds))
-
-
-# ── members ───────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-_node_data = directory_option("--data", default="./boreal-data", help="Data directory of the leader, on this host.")
-
-
-@click.group()
-def member() -> None:
-    """Change cluster membership and leadership.
-
-    Run these commands on the leader's host. Any other node responds with the name of the leader.
-    """
-
-
-@member.command("add")
-@click.argument("name")
-@click.option("--host", required=True, metavar="ADDRESS", help="Address at which the node listens for other members.")
-@click.option("--port", type=click.IntRange(1, 65535), required=True, metavar="N", help="The node's peer_port.")
-@click.option("--witness", is_flag=True, help="Add the node as a witness (journal role only).")
-@_node_data
-def member_add(name: str, host: str, port: int, witness: bool, data: Path) -> None:
-    """Add node NAME as a non-voting member.
-
-    When started on an empty data directory, the node gets all data from the other members.
-    """
-    send_admin_request(data, MemberOrder("add", name, host, port, witness))
-    click.echo(f"{name} was added as a non-voting member")
-
-
-@member.command("promote")
-@click.argument("name")
-@_node_data
-def member_promote(name: str, data: Path) -> None:
-    """Make member NAME a voter once it has caught up."""
-    send_admin_request(data, MemberOrder("promote", name))
-    click.echo(f"{name} is now a voting member")
-
-
-@member.command("remove")
-@click.argument("name")
-@_node_data
-def member_remove(name: str, data: Path) -> None:
-    """Remove member NAME from the cluster.
-
-    The removed node stops. A member that has lost its disk must be removed before it is added again.
-    """
-    send_admin_request(data, MemberOrder("remove", name))
-    click.echo(f"{name} was removed from the cluster")
-
-
-@member.command("lead")
-@click.argument("name", required=False, default="", metavar="[NAME]")
-@_node_data
-def member_lead(name: str, data: Path) -> None:
-    """Transfer leadership to NAME, or to the most suitable member."""
-    send_admin_request(data, LeaderOrder(name))
-    click.echo(f"{name or 'another member'} is now the leader")
-
-
-@member.command("recover")
-@file_option("--config", "config_file", required=True, help="The member's configuration, with a new `generation`.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-def member_recover(config_file: Path, yes: bool) -> None:
-    """Make a stopped member the only voter of a new cluster, after the majority has been lost for good.
-
-    Transactions that had not reached this member are lost. A witness only completes its journal, which you can then
-    back up and restore. See docs/guides/lost-cluster.md.
-    """
-    from deploy.server.config import load
-    from deploy.server.node.recovery import recover_member
-
-    config = load(config_file, os.environ, {})
-
-    def confirm(description: str) -> None:
-        click.echo(description)
-        if not yes:
-            click.confirm("Later transactions are lost, even if they were acknowledged. Continue?", abort=True)
-
-    recover_member(config, confirm)
-    if config.node.is_witness:
-        click.echo("the journal is complete: take a backup of this directory, and restore that")
-    else:
-        click.echo(f"{config.node.name} is the only voter of {config.node.peer_cluster}: start it, and add the others")
-
-
-@click.group()
-def storage() -> None:
-    """Manage storage nodes. `boreal status` lists them.
-
-    A new storage node needs no command: it registers when it starts, and ranges then move to it.
-    """
-
-
-@storage.command("drain")
-@click.argument("name")
-@click.option("--cancel", is_flag=True, help="Stop draining, so that the node gets replicas again.")
-@option("--wait/--no-wait", default=True, help="Wait until the node has no replicas.")
-@directory_option(
-    "--data",
-    help="Directory of a local cluster, or of a member on this host that is not a witness [default: ./boreal-data or "
-    "./boreal-cluster, whichever is running].",
-)
-def storage_drain(name: str, cancel: bool, wait: bool, data: Path | None) -> None:
-    """Move all replicas off storage node NAME.
-
-    The node can then be stopped for good, and is removed from the list `replica_lost_seconds` later. Draining continues
-    if this command is interrupted. The last copy of a range is never removed, so the command goes on waiting while that
-    is on an unreachable node, or while no other node has room.
-    """
-    from deploy.server.debug.node_state import Picture
-
-    directory = admin_directory(data or running_directory() or NODE_DIRECTORY)
-
-    def fetch_overview() -> Overview | None:
-        return msgspec.json.decode(fetch_node_state(directory), type=Picture).status.storage
-
-    send_admin_request(directory, DrainOrder(name, not cancel))
-    if not cancel and (overview := fetch_overview()) is not None and (warning := drain_warning(overview, name)):
-        click.echo(f"warning: {warning}. Add a storage node there, or undo the drain with --cancel.", err=True)
-    if cancel or not wait:
-        click.echo(f"{name} is {'no longer ' if cancel else ''}being drained")
-        return
-    shown = None
-    while shown != 0:
-        overview = fetch_overview()
-        left = sum(node.replicas for node in overview.nodes if node.name == name) if overview is not None else 0
-        if left != shown:
-            click.echo(f"replicas left on {name}: {left}" if left else f"{name} has no replicas and can be stopped")
-        shown = left
-        time.sleep(0.5 if left else 0)
-
-
-def drain_warning(overview: Overview, name: str) -> str:
-    """Return what the region of a storage node lacks without that node, or "" if it has enough others."""
-    region = next((node.region for node in overview.nodes if node.name == name), "")
-    others = [node for node in overview.nodes if node.region == region and node.name != name]
-    count = sum(node.is_reachable and not node.is_draining for node in others)
-    if not count:
-        return f"{name} is the only usable storage node in region {region}, whose gateways will read from other regions"
-    if count < overview.range_replicas:
-        return f"each range will have only {count} of {overview.range_replicas} replicas in region {region}"
-    return ""
-
-
-# ── local cluster ──────────────────────────────────────────────────────────────────────────────────────
 
 _data = directory_option("--data", default=f"./{CLUSTER_DIRECTORY}", help="Directory of the cluster.")
 _names = click.argument("names", nargs=-1, required=True, metavar="NAME...")
@@ -351,7 +43,7 @@ def _open(data: Path) -> LocalCluster:
 
 
 @click.group()
-def cluster() -> None:
+def sandbox() -> None:
     """Run a cluster on this machine and inject faults into it.
 
     The members are named n1, n2 and so on, gateways g1, g2, and storage nodes s1, s2. In the commands that inject
@@ -359,7 +51,7 @@ def cluster() -> None:
     """
 
 
-@cluster.command("start")
+@sandbox.command("start")
 @option("--regions", type=click.IntRange(3, 9), default=3, help="Number of regions, with one voter each.")
 @option(
     "--nodes-per-region",
@@ -445,7 +137,7 @@ def cluster_start(
             if differing := [f"{key} is {has}, not {wanted}" for key, has, wanted in compared if has != wanted]:
                 raise CommandError(
                     f"{data} holds a cluster made with other options: {'; '.join(differing)}",
-                    "Omit these options to start that cluster, and add nodes with `boreal cluster join`. For a new "
+                    "Omit these options to start that cluster, and add nodes with `boreal sandbox join`. For a new "
                     "cluster, choose another directory with --data.",
                 )
             regions = len(founders)
@@ -489,7 +181,7 @@ def _run(found: LocalCluster) -> None:
         while not asked.wait(0.5):
             for name, status in found.ended().items():
                 how = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
-                click.echo(f"{name} {how}; `boreal cluster revive {name}` starts it again")
+                click.echo(f"{name} {how}; `boreal sandbox revive {name}` starts it again")
     finally:
         with contextlib.suppress(OSError):  # the nodes must stop even if the terminal or pipe is gone
             click.echo("stopping")
@@ -520,14 +212,14 @@ def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
     click.echo(f"The web console is on the HTTP port of each node, for example at {example.url}.")
     click.echo(f"Each node's configuration, data and log are in {found.directory}/NAME.")
     click.echo(_failover_steps(found.directory))
-    click.echo("`boreal cluster --help` lists the other faults.")
+    click.echo("`boreal sandbox --help` lists the other faults.")
     click.echo(f"Ctrl-C stops all nodes and keeps their data. To start afresh, delete {found.directory} afterward.")
 
 
 def _failover_steps(directory: Path) -> str:
     """Return the commands with which a user can watch a failover."""
     data = _data_argument(directory)
-    sql, command = sql_command(directory), f"{program()} cluster"
+    sql, command = sql_command(directory), f"{program()} sandbox"
     return f"""
 To watch a failover, run these commands in a second terminal{"" if data else f", in {Path.cwd()}"}:
 
@@ -545,7 +237,7 @@ def _each(names: tuple[str, ...], act: Callable[[str], None], done: str) -> None
         click.echo(f"{name} {done}")
 
 
-@cluster.command("kill")
+@sandbox.command("kill")
 @_names
 @_data
 def cluster_kill(names: tuple[str, ...], data: Path) -> None:
@@ -554,7 +246,7 @@ def cluster_kill(names: tuple[str, ...], data: Path) -> None:
     _each(found.resolve(names), found.kill, "was killed")
 
 
-@cluster.command("revive")
+@sandbox.command("revive")
 @click.argument("names", nargs=-1, metavar="[NAME]...")
 @_data
 def cluster_revive(names: tuple[str, ...], data: Path) -> None:
@@ -572,7 +264,7 @@ def cluster_revive(names: tuple[str, ...], data: Path) -> None:
     click.echo(f"ready: {', '.join(names)}")
 
 
-@cluster.command("join")
+@sandbox.command("join")
 @click.argument("name")
 @option(
     "--as",
@@ -600,7 +292,7 @@ def cluster_join(name: str, kind: str, region: str, vote: bool, within: float, d
     click.echo(f"{name} has joined" + (f": psql -h {HOST} -p {node.pg_port} -U postgres" if node.runs_sql else ""))
 
 
-@cluster.command("pause")
+@sandbox.command("pause")
 @_names
 @_data
 def cluster_pause(names: tuple[str, ...], data: Path) -> None:
@@ -609,7 +301,7 @@ def cluster_pause(names: tuple[str, ...], data: Path) -> None:
     _each(found.resolve(names), found.pause, "is paused")
 
 
-@cluster.command("resume")
+@sandbox.command("resume")
 @_names
 @_data
 def cluster_resume(names: tuple[str, ...], data: Path) -> None:
@@ -617,7 +309,7 @@ def cluster_resume(names: tuple[str, ...], data: Path) -> None:
     _each(names, _open(data).resume, "was resumed")
 
 
-@cluster.command("partition")
+@sandbox.command("partition")
 @_names
 @click.option("--one-way", is_flag=True, help="Drop only the messages that these nodes send.")
 @click.option("--deaf", is_flag=True, help="Drop only the messages sent to these nodes.")
@@ -635,7 +327,7 @@ def cluster_partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: P
     click.echo(f"cut off: {', '.join(names)}")
 
 
-@cluster.command("bridge")
+@sandbox.command("bridge")
 @click.argument("name")
 @_data
 def cluster_bridge(name: str, data: Path) -> None:
@@ -646,7 +338,7 @@ def cluster_bridge(name: str, data: Path) -> None:
     click.echo(f"the other nodes can now reach only {name}")
 
 
-@cluster.command("slow-disk")
+@sandbox.command("slow-disk")
 @_names
 @click.option("--by", required=True, metavar="DURATION", help="Latency to add to every fsync.")
 @_data
@@ -664,7 +356,7 @@ def cluster_slow_disk(names: tuple[str, ...], by: str, data: Path) -> None:
     )
 
 
-@cluster.command("fill-disk")
+@sandbox.command("fill-disk")
 @_names
 @_data
 def cluster_fill_disk(names: tuple[str, ...], data: Path) -> None:
@@ -673,7 +365,7 @@ def cluster_fill_disk(names: tuple[str, ...], data: Path) -> None:
     _each(found.resolve(names), found.fill_disk, "has a full disk")
 
 
-@cluster.command("heal")
+@sandbox.command("heal")
 @_data
 def cluster_heal(data: Path) -> None:
     """Clear all partitions, disk faults and clock skew. Network delays remain."""
@@ -681,7 +373,7 @@ def cluster_heal(data: Path) -> None:
     click.echo("all partitions, disk faults and clock skew were cleared")
 
 
-@cluster.command("skew")
+@sandbox.command("skew")
 @_names
 @click.option("--by", required=True, metavar="DURATION", help="Offset from the host's clock, such as 250ms or -5s.")
 @_data
@@ -697,7 +389,7 @@ def cluster_skew(names: tuple[str, ...], by: str, data: Path) -> None:
     )
 
 
-@cluster.command("status")
+@sandbox.command("status")
 @click.argument("names", nargs=-1, metavar="[NAME]...")
 @_data
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object, keyed by node name.")
@@ -721,9 +413,9 @@ def cluster_status(names: tuple[str, ...], data: Path, as_json: bool) -> None:
         option = _data_argument(data)
         raise CommandError(
             f"not ready: {', '.join(not_ready)}",
-            f"`boreal cluster revive{option}` restarts the nodes that are down."
+            f"`boreal sandbox revive{option}` restarts the nodes that are down."
             if found.stopped()
-            else f"`boreal cluster heal{option}` clears faults, and `boreal cluster resume NAME{option}` ends a pause.",
+            else f"`boreal sandbox heal{option}` clears faults, and `boreal sandbox resume NAME{option}` ends a pause.",
         )
 
 
