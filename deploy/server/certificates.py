@@ -196,6 +196,16 @@ def _ensure_leaf(
         _store(file, builder.add_extension(names, critical=False), key, authority_key)
 
 
+def host_names(file: Path) -> list[str]:
+    """Return the DNS names of the first certificate in a PEM file, in lower case. Raise CertificateError."""
+    try:
+        extensions = x509.load_pem_x509_certificates(file.read_bytes())[0].extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (OSError, ValueError, x509.ExtensionNotFound) as error:
+        raise CertificateError(f"could not read the host names in {file}: {error}") from error
+    return [name.lower() for name in names.get_values_for_type(x509.DNSName)]
+
+
 def derive_secret(secret: bytes, purpose: str) -> bytes:
     """Return 32 bytes that reveal nothing about `secret`, or about what it gives for another purpose."""
     return hmac.digest(secret, purpose.encode(), "sha256")

@@ -38,6 +38,9 @@ KINDS: dict[frozenset[str], NodeKind] = {
     frozenset({"frontend"}): "gateway",
 }
 """The valid combinations of roles. A witness has the same role as a member without tables."""
+OWNER_VERIFIER_NAME = "owner-verifier"
+"""The file beside a cluster's data directory in which `boreal serve` keeps the verifier of the owner's password."""
+
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1)]
 Duration = Annotated[float, Meta(ge=0, le=1_000_000)]

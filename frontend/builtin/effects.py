@@ -40,7 +40,7 @@ WITHOUT_EFFECTS = frozenset({
     # The session's own state. Connection pools release advisory locks, of which a read-only session has none.
     "current_query", "currval", "inet_client_addr", "inet_client_port", "lastval", "pg_advisory_unlock",
     "pg_advisory_unlock_all", "pg_advisory_unlock_shared", "pg_listening_channels", "pg_trgm.set_limit", "set_config",
-    "sys.current_session_id", "system_user",
+    "sys.current_session_id", "system_user", "inet_server_addr", "inet_server_port",
     # The query that these run is checked when it is planned.
     "ts_rewrite", "ts_stat",
     # These bind a parameter's default in order to print it, and do not evaluate it.

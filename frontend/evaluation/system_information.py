@@ -42,6 +42,10 @@ class SettingRow(NamedTuple):
     reset_value: str | None
 
 
+PasswordUse = Literal["accepted", "ignored", "managed"]
+"""A password is ignored if logins need a token, and managed if `boreal serve` sets it."""
+
+
 class SessionRow(msgspec.Struct, array_like=True):
     """A row of pg_stat_activity. Timestamps are microseconds since 2000-01-01 UTC."""
 
@@ -64,6 +68,8 @@ class SessionRow(msgspec.Struct, array_like=True):
     awaits_worker: bool = False  # The statement is waiting for a forked worker slot
     awaits_budget: bool = False  # The statement is delayed because its role has exceeded its budget
     awaits_read: bool = False  # The statement is waiting for a storage node
+    server_address: str | None = None
+    server_port: int | None = None
 
 
 class WebhookRow(NamedTuple):
@@ -427,6 +433,9 @@ class SystemInformation(Protocol):
 
     def settings(self) -> Iterable[SettingRow]:
         """Return all settings that the current role may read, ordered by name."""
+
+    def password_use(self, role: str) -> PasswordUse:
+        """Return what logins would do with a password that SQL sets for a role."""
 
     def access_rules(self) -> Iterable[AccessRuleRow]:
         """Return the current contents of the host-based authentication file (pg_hba_file_rules)."""

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from frontend.columnar.store import ColumnStore
+from frontend.evaluation.system_information import PasswordUse
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.services.backend import Backend
@@ -70,6 +71,7 @@ class NodeOptions:
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         is_disposable: Whether sessions that ask to be rollback-only may commit.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
+        password_use: Returns what logins would do with a password that SQL sets for a role.
         access_rules, name_mappings: Return the current contents of pg_hba.conf and pg_ident.conf.
     """
 
@@ -90,6 +92,7 @@ class NodeOptions:
     is_alone: bool = True
     is_disposable: bool = False
     profile: Profile = PROFILES["postgres"]
+    password_use: Callable[[str], PasswordUse] = lambda role: "accepted"
     access_rules: Callable[[], list[AccessRule | FaultyLine]] = list
     name_mappings: Callable[[], list[NameMapping | FaultyLine]] = list
 

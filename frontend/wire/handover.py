@@ -41,11 +41,14 @@ class Client(msgspec.Struct, frozen=True):
         protocol: What the socket carries:
             `tls`: PostgreSQL's protocol in TLS, after an SSLRequest that has been answered.
             `direct_tls`: The same without an SSLRequest.
-            `plain`: PostgreSQL's protocol, from a relay whose own connection to the client is private.
+            `plain`: PostgreSQL's protocol, from loopback or a relay whose own connection to the client is private.
             `https`: HTTP in TLS.
         received: The start of that input, which has already been read.
         endpoint: The endpoint that the client has connected to and must log in at, or None for the node's own.
         move: Set if the socket comes from a node of the same cluster, with a session that has already logged in.
+        server: The address and port that the client has connected to, if they are known.
+        end_point: For `plain`, the channel binding data of the relay's TLS session, if there is one.
+        knows_scram: False for the console, which sends a password in the same way as a token.
     """
 
     address: str
@@ -54,3 +57,6 @@ class Client(msgspec.Struct, frozen=True):
     received: bytes = b""
     endpoint: PeerEndpoint | None = None
     move: Move | None = None
+    server: tuple[str, int] | None = None
+    end_point: bytes | None = None
+    knows_scram: bool = True

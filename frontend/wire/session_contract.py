@@ -66,6 +66,7 @@ class Startup:
         process_id: The id for pg_backend_pid() and BackendKeyData, which includes the node id.
         client_address: The numeric IP address, or None on a Unix socket.
         client_port: -1 on a Unix socket.
+        server_address, server_port: Where the client has connected to, or None on a Unix socket.
         tls_version: For example "TLSv1.3". Like tls_cipher and tls_cipher_bits, it is None without TLS.
         client_certificate: The verified, DER-encoded client certificate, or None if there is none.
         authentication: The method that authenticated the client; see `frontend.wire.auth.hba.Method`.
@@ -87,6 +88,8 @@ class Startup:
     authentication: str = "trust"
     is_revoked: Callable[[], bool] = field(default=lambda: False, compare=False, repr=False)
     principal: str | None = None
+    server_address: str | None = None
+    server_port: int | None = None
 
 
 class Connection(Protocol):

@@ -99,6 +99,7 @@ class StartupHandler(asyncio.Protocol):
         self._proof: asyncio.Future[None] | None = None
         self._exchange: scram.ScramExchange | None = None
         self._sasl_begun = False
+        self._has_no_token = False
         self._done = False
         self._deadline = self._loop.call_later(listener.limits.authentication_seconds_max, self._authentication_timeout)
 
@@ -363,15 +364,17 @@ class StartupHandler(asyncio.Protocol):
         extensions = [name for name in parameters if name.startswith("_pq_.")]
         if minor > 0 or extensions:
             self._write(messages.negotiate_protocol_version(extensions))
-        user = truncate_name(parameters.pop("user", ""))
+        endpoint = self._peer_endpoint
+        cluster_id = self._listener.cluster_id if endpoint is None else endpoint.identifier
+        user = parameters.pop("user", "")
+        user = truncate_name(user.removesuffix(f".{cluster_id}") if cluster_id else user)
         if not user:
             raise SqlError("28000", "no PostgreSQL user name specified in startup packet", severity="FATAL")
         database = truncate_name(parameters.pop("database", "")) or user
         replication = _replication(parameters.pop("replication", ""))
         settings = dict(messages.parse_options(parameters.pop("options", "")))
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
-        endpoint = self._peer_endpoint
-        if cluster_id := self._listener.cluster_id if endpoint is None else endpoint.identifier:
+        if cluster_id:
             for name in CLUSTER_ID_OPTIONS:
                 if settings.pop(name, cluster_id) != cluster_id:
                     raise messages.protocol_violation(
@@ -380,6 +383,8 @@ class StartupHandler(asyncio.Protocol):
                     )
 
         address, port = self._peer
+        server = self._transport.get_extra_info("sockname") if self._client is None else self._client.server
+        server_address, server_port = server[:2] if isinstance(server, tuple) else (None, None)
         tls = self._encryption
         self._caller = Caller(
             user, database, address, tls is not None, replication == "true", self._is_private, endpoint
@@ -392,6 +397,8 @@ class StartupHandler(asyncio.Protocol):
             replication=replication,
             client_address=address,
             client_port=port,
+            server_address=server_address,
+            server_port=server_port,
             tls_version=tls.version if tls is not None else None,
             tls_cipher=tls.cipher if tls is not None else None,
             tls_cipher_bits=tls.cipher_bits if tls is not None else None,
@@ -427,6 +434,8 @@ class StartupHandler(asyncio.Protocol):
     def _begin_authentication(self, startup: Startup, rule: AccessRule) -> None:
         admission = self._listener.admission
         admission.require_certificate(rule, startup.client_certificate, startup.user)
+        if rule.method == "iam" and (self._client is None or self._client.knows_scram):
+            self._has_no_token = admission.needs_password(startup.user)
         if rule.method == "peer" and not admission.is_peer(rule, user_of(self._socket()), startup.user):
             if admission.access.is_from_file:
                 raise SqlError("28000", f'Peer authentication failed for user "{startup.user}"', severity="FATAL")
@@ -441,7 +450,7 @@ class StartupHandler(asyncio.Protocol):
 
     @property
     def _sends_secret(self) -> bool:
-        return self._rule is not None and self._rule.method in SECRET_METHODS
+        return self._rule is not None and self._rule.method in SECRET_METHODS and not self._has_no_token
 
     def _offer_scram(self) -> None:
         offered = [scram.SCRAM]
@@ -450,6 +459,8 @@ class StartupHandler(asyncio.Protocol):
         self._write(messages.authentication_sasl(offered))
 
     def _end_point(self) -> bytes | None:
+        if self._client is not None and self._channel is None:
+            return self._client.end_point
         return self._listener.tls.end_point if self._channel is not None and self._listener.tls is not None else None
 
     # --- the password ---------------------------------------------------------------------------------------------
@@ -463,7 +474,12 @@ class StartupHandler(asyncio.Protocol):
         elif self._exchange is None:
             mechanism, data = messages.parse_sasl_initial_response(body)
             stored = self._listener.admission.roles.verifier(user)
-            self._startup = replace(self._startup, is_revoked=self._listener.admission.watch_password(user))
+            assert self._rule is not None
+            assert self._caller is not None
+            is_revoked = self._listener.admission.watch_password(self._rule, self._caller)
+            self._startup = replace(self._startup, is_revoked=is_revoked)
+            if self._has_no_token:
+                self._startup = replace(self._startup, authentication="scram-sha-256")
             verifier = scram.parse_verifier(stored) if stored is not None else None
             self._exchange = scram.ScramExchange(user, verifier, mechanism, self._end_point())
             if data is None:

@@ -105,9 +105,9 @@ class FleetHost:
         self._repair = Repair(settings, control, links, tasks, store, supervisor, orders)
         self._comparison = Comparison(state, links, tasks, store, supervisor)
         self._set_aside = SetAside(state, links, tasks, store, supervisor)
-        self._registry = Registry(settings, control, links, store)
-        self.calls: Calls = self._registry
         loads = Loads(links, tasks, supervisor)
+        self._registry = Registry(settings, control, links, store, loads)
+        self.calls: Calls = self._registry
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
         relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, contexts[1])

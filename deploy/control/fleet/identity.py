@@ -40,6 +40,8 @@ def own_host(settings: ServiceSettings) -> Host:
         release=_release(),
         nodes_max=settings.clusters_max,
         region_sets=settings.region_sets,
+        client_host=settings.client_host(),
+        pg_port=settings.pg_port,
     )
     if earlier is None:
         replace_file(file, msgspec.json.encode(host))

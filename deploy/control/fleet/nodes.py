@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.placement import new_placement, with_node
-from deploy.control.fleet.registry import MEMBERS
-from deploy.control.fleet.state import Changes, Host, Node, Placement, Row, Slot
+from deploy.control.fleet.registry import with_peers
+from deploy.control.fleet.state import Changes, Host, Node, Placement, Row
 from deploy.control.fleet.tasks import EXPECTED, Tasks
 from deploy.control.service.clusters import (
     DATA_NAME,
@@ -26,7 +26,6 @@ from deploy.control.service.clusters import (
     Membership,
     PeerCluster,
     cluster_of,
-    new_identifier,
 )
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.settings import ServiceSettings
@@ -58,18 +57,9 @@ def member_setting(placement: Placement, node: Node, host: Host) -> MemberSettin
 
 def adoption(record: Cluster, host: str, settings: ServiceSettings) -> Changes:
     """Return the records that make a host's single node the founder of a replicated cluster."""
-    key = record.identifier
-    regions = {key: record.region} | {new_identifier(): region for region in record.peer_regions}
-    slots = [Slot(region, "full", name) for name, region in regions.items()]
-    if record.witness_region:
-        slots.append(Slot(record.witness_region, "witness", key))
-    placement = new_placement(slots * MEMBERS if len(slots) == 1 else slots, settings)
-    changes: Changes = {("placement", key): with_node(placement, host, slots[0], is_founder=True)}
-    for name, region in regions.items():
-        peers = tuple(sorted(regions.keys() - {name}))
-        changes["cluster", name] = replace(
-            record, identifier=name, region=region, placement=key, peers=peers, peer_regions=()
-        )
+    key, (group, slots) = record.identifier, with_peers(record)
+    changes: Changes = {("cluster", each.identifier): replace(each, placement=key) for each in group}
+    changes["placement", key] = with_node(new_placement(slots, settings), host, slots[0], is_founder=True)
     return changes
 
 
@@ -238,7 +228,10 @@ class LocalNodes:
     def _has_old_policy(self, record: Cluster) -> bool:
         policies = {cluster_of(record.identifier): record.policy}
         policies |= {each.identifier: each.policy for each in record.peer_clusters}
-        return any(policies.get(each.identifier, each.policy) != each.policy for each in self._group(record.placement))
+        return any(
+            policies.get(each.identifier, each.policy) != each.policy or each.owner_verifier != record.owner_verifier
+            for each in self._group(record.placement)
+        )
 
     async def _apply_placement(self, key: str) -> None:
         state, store = self._state, self._store

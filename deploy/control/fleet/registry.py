@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
@@ -11,11 +12,13 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.placement import Capacity, choose, new_placement, with_node
 from deploy.control.fleet.state import Changes, Placement, Slot
 from deploy.control.service import model
-from deploy.control.service.clusters import Cluster, ClusterStore
+from deploy.control.service.clusters import Cluster, ClusterStore, new_identifier
 from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.named_clusters import Condition, NamedClusters
 from deploy.control.service.operations import Caller, Operations, Response, over_quota
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Kind
@@ -24,16 +27,33 @@ MEMBERS = 3
 _ASLEEP = Kind[str, float]("asleep")
 
 
-class Registry:
-    """Implements the service's `api.Calls` and `operations.Records` on the control state."""
+def with_peers(record: Cluster) -> tuple[list[Cluster], list[Slot]]:
+    """Return a new cluster and a peer for each of its `peer_regions`, and the slots of their journal."""
+    regions = {record.identifier: record.region} | {new_identifier(): region for region in record.peer_regions}
+    slots = [Slot(region, "full", name) for name, region in regions.items()]
+    if record.witness_region:
+        slots.append(Slot(record.witness_region, "witness", record.identifier))
+    group = [
+        replace(record, identifier=name, region=region, peers=tuple(sorted(regions.keys() - {name})), peer_regions=())
+        for name, region in regions.items()
+    ]
+    return group, slots * MEMBERS if len(slots) == 1 else slots
 
-    def __init__(self, settings: ServiceSettings, control: Control, links: Links, store: ClusterStore) -> None:
+
+class Registry:
+    """Implements the service's `api.Calls`, `operations.Records` and `named_clusters.Hosts` on the control state."""
+
+    def __init__(
+        self, settings: ServiceSettings, control: Control, links: Links, store: ClusterStore, loads: Loads
+    ) -> None:
         self._settings = settings
         self._control = control
         self._state = control.state
         self._links = links
         self._store = store
-        self._operations: dict[str, Operations] = {}
+        self._loads = loads
+        operations_in = functools.cache(lambda region: Operations(replace(settings, region=region), self, None))
+        self._operations = NamedClusters(settings, self, self, operations_in)
         links.serve(_ASLEEP, store.asleep_seconds)
 
     @property
@@ -43,16 +63,14 @@ class Registry:
 
     async def call(self, request: model.Shape, caller: Caller) -> Response:
         """Carry out a request for the caller's region. Raise ApiError if it is refused or there is no quorum."""
-        if caller.region not in self._operations:
-            self._operations[caller.region] = Operations(replace(self._settings, region=caller.region), self, None)
 
         async def run() -> Response:
             # The key was looked up in this host's file, which may not have the revocations of its copy yet.
             if self._state.keys.get(caller.key.id, caller.key).revoked_at is not None:
                 raise ApiError("UnrecognizedClientException", "The security token included in the request is invalid.")
-            return await self._operations[caller.region].call(request, caller)
+            return await self._operations.call(request, caller)
 
-        if model.OPERATIONS[type(request).__name__].method == "GET":
+        if model.ALL_OPERATIONS[type(request).__name__].method == "GET":
             with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
                 await self._control.refresh()
             return await run()
@@ -62,6 +80,23 @@ class Registry:
             raise ApiError("InternalServerException", f"{error}; try again with the same clientToken") from error
         await self._control.spread()
         return response
+
+    def client_addresses(self, region: str) -> list[tuple[str, int]]:
+        """Return where clients reach the hosts of a region, starting with one in each zone. Draining ones come last."""
+        hosts = [host for _, host in sorted(self._state.hosts.items()) if host.region == region and host.pg_port]
+        firsts = {host.zone: host for host in hosts if not host.is_draining}
+        hosts.sort(key=lambda host: (host.is_draining, firsts.get(host.zone) is not host, host.zone))
+        return [(host.client_host, host.pg_port) for host in hosts]
+
+    def condition(self, cluster: Cluster) -> Condition:
+        """Return the condition of a cluster's full members in its own region."""
+        if (placement := self._state.placements.get(cluster.placement)) is None:
+            return Condition(is_available=False, is_awake=False)
+        hosts = [node.host for node in placement.nodes if node.identifier == cluster.identifier]
+        loads = [self._loads.by_host.get(host, {}).get(cluster.identifier) for host in hosts]
+        sizes = [load.size_bytes for load in loads if load is not None]
+        is_available = any(self._links.can_run(host, placement) for host in hosts)
+        return Condition(is_available, bool(sizes), max(sizes, default=None))
 
     def get(self, identifier: str) -> Cluster | None:
         """Return a cluster of any region, or None."""
@@ -98,7 +133,13 @@ class Registry:
         elif cluster.status == "PENDING_SETUP":
             changes |= self._peer(cluster)
         elif not cluster.placement:
-            changes = self._place([cluster], [Slot(cluster.region, "full", cluster.identifier)] * MEMBERS)
+            clusters, slots = with_peers(cluster)
+            self.check_room(tuple(slots))
+            changes = self._place(clusters, slots)
+        else:
+            for peer in filter(None, map(self.get, cluster.peers)):
+                if peer.owner_verifier != cluster.owner_verifier:
+                    changes["cluster", peer.identifier] = replace(peer, owner_verifier=cluster.owner_verifier)
         await self._control.commit(changes)
 
     def check_room(self, slots: tuple[Slot, ...]) -> None:

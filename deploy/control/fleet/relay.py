@@ -25,12 +25,11 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Node, State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import BUSY_SHARES, Client
-from deploy.control.service.clusters import Cluster, ClusterStore, peer_policy_name
+from deploy.control.service.clusters import Cluster, ClusterStore, peer_endpoint
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor, not_active
 from deploy.server.node.file_limits import descriptor_limit
 from frontend.errors import SqlError
-from frontend.wire.handover import PeerEndpoint
 from journal.channel import Kind
 from journal.frames import read_frame, write_frame
 from journal.pending_connections import PendingConnections
@@ -143,12 +142,7 @@ class Relay:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
 
     def _from_peer(self, cluster: Cluster, message: Client) -> Client:
-        name, region = cluster.identifier, cluster.region
-        arn, host_name = (
-            self._settings.cluster_arn(cluster.account, name, region),
-            self._settings.endpoint(name, region),
-        )
-        endpoint = PeerEndpoint(name, arn, region, host_name, peer_policy_name(name))
+        endpoint = peer_endpoint(self._settings, cluster.account, cluster.identifier, cluster.region)
         return msgspec.structs.replace(message, endpoint=endpoint)
 
     def _nodes(self, identifier: str) -> list[Node]:

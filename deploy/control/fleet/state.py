@@ -53,6 +53,8 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     nodes_max: int = 10_000
     region_sets: tuple[tuple[str, ...], ...] = ()
     is_draining: bool = False
+    client_host: str = ""
+    pg_port: int = 0
 
 
 class Slot(msgspec.Struct, frozen=True):

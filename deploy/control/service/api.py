@@ -25,7 +25,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from deploy.control.service.audit import AuditLog, Entry, Identity
 from deploy.control.service.console import ServiceConsole
-from deploy.control.service.model import OPERATIONS, ApiError, Shape, decode_request, invalid
+from deploy.control.service.model import ALL_OPERATIONS, ApiError, Shape, decode_request, invalid
 from deploy.control.service.operations import Caller, Response
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
@@ -81,7 +81,7 @@ async def serve_api(
     console = ServiceConsole(settings, supervisor, connections)
     application.router.add_routes([*console.routes, *routes])
     application.on_shutdown.append(console.close)
-    for name, (method, path, _) in OPERATIONS.items():
+    for name, (method, path, _) in ALL_OPERATIONS.items():
         application.router.add_route(method, path, partial(handler.handle, name))
     application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))
     # With decompression, a few megabytes from an unauthenticated client would cost seconds of CPU time.
@@ -124,7 +124,7 @@ class _Handler:
             read_only=request.method == "GET",
             request_parameters={"path": _bounded(request.path)},
         )
-        status, headers = 200, {"x-amzn-RequestId": entry.request_id}
+        status, headers = 200, {"x-amzn-RequestId": entry.request_id, "Cache-Control": "no-store"}
         try:
             response = await self._call(name, request, entry)
             entry.response_elements = None if entry.read_only else response

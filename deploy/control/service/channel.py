@@ -20,6 +20,7 @@ from deploy.server.confinement import Confinement
 from frontend.offload.channel import PICKLE, Codec
 from frontend.wire.handover import Client as Client
 from frontend.wire.handover import Move as Move
+from frontend.wire.handover import PeerEndpoint
 from journal.configuration import MEMBERS_MAX
 from journal.settings import AppliedBy
 
@@ -52,6 +53,7 @@ class Start(msgspec.Struct, frozen=True):
     streams: StreamOrders = StreamOrders()
     confinement: Confinement | None = None
     applied_by: AppliedBy = ()
+    peers: tuple[PeerEndpoint, ...] = ()
 
 
 class PeerSocket(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
-from deploy.control.service.model import OPERATIONS
+from deploy.control.service.model import ALL_OPERATIONS
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.server.data_directory import holder
 from frontend.wire.auth.access_keys import AccessKeys
@@ -118,7 +118,7 @@ class ServiceClient:
 
     def call(self, name: str, **members: object) -> dict[str, Any]:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
-        method, template, _ = OPERATIONS[name]
+        method, template, _ = ALL_OPERATIONS[name]
         given = {member: value for member, value in members.items() if value is not None}
         for member in given.keys() & {"identifier", "clusterIdentifier"}:
             given[member] = cluster_id(str(given[member]))

@@ -119,7 +119,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         os.chdir(data)
         config = start.config.replace(pg_socket_directory=f"/proc/{os.getpid()}/cwd")
         network = HostedNetwork()
-        node = Node(config, hosted_as=start.number, network=network)
+        node = Node(config, hosted_as=start.number, network=network, peers=start.peers)
         process = _ClusterProcess(node, channel, start, network)  # the node needs its peers to start
         if start.has_demand:
             node.hasten_election()

@@ -3,6 +3,7 @@
     DIR/clusters/ID/cluster.json   the record, which is the only source of truth
                     policy.json    the record's policy alone, for the cluster's process; empty if there is none
                     policy-ID.json the same for each peer of a multi-region cluster
+                    owner-verifier the same for the owner's password, if there is one
                     wake-at        when the cluster must run again (`wake_file.py`)
                     data/          the node's data directory; a cluster that has never been awake has none
     DIR/clusters/set-aside/        the directories of removed members (`deploy.control.fleet.set_aside`)
@@ -35,8 +36,9 @@ from deploy.control.service.isolation import Isolation
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import Stream, StreamOrders
 from deploy.control.service.wake_file import read_wake_time
-from deploy.server.config import Config, ConfigError, MemberSetting
+from deploy.server.config import OWNER_VERIFIER_NAME, Config, ConfigError, MemberSetting
 from deploy.server.confinement import user_of_cluster
+from frontend.wire.handover import PeerEndpoint
 from journal.durable_files import fsync_directory
 
 logger = logging.getLogger(__name__)
@@ -161,7 +163,9 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
         region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
-        peer_regions: The regions in which the fleet is to create the peers of a restored cluster.
+        peer_regions: The regions in which the fleet is to create the peers of a new or restored cluster.
+        profile: The cluster's profile, or "" for that of the service.
+        owner_verifier: The SCRAM verifier of the password in the cluster's URL, or "". Peers have the same one.
         streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
@@ -190,6 +194,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     streams: tuple[Stream, ...] = ()
     last_stream_number: int = 0
     membership: Membership | None = None
+    profile: str = ""
+    owner_verifier: str = ""
 
     @property
     def owner(self) -> str:
@@ -203,9 +209,10 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def policy_files(self) -> dict[str, bytes]:
-        """Return the contents of the files from which the cluster's process reads policies, by name."""
+        """Return the contents of the files from which the cluster's process reads who may log in, by name."""
         peers = {peer_policy_name(each.identifier): each.policy.encode() for each in self.peer_clusters}
-        return {POLICY_NAME: self.policy.encode(), **peers}
+        owner = {OWNER_VERIFIER_NAME: self.owner_verifier.encode()} if self.owner_verifier else {}
+        return {POLICY_NAME: self.policy.encode(), **peers, **owner}
 
     @property
     def takes_clients(self) -> bool:
@@ -240,6 +247,12 @@ def cluster_of(identifier: str) -> str:
 def peer_policy_name(identifier: str) -> str:
     """Return the name of the file with the policy of a `PeerCluster`."""
     return f"policy-{identifier}.json"
+
+
+def peer_endpoint(settings: ServiceSettings, account: str, identifier: str, region: str) -> PeerEndpoint:
+    """Describe a cluster's endpoint for the nodes of its peers."""
+    arn, host_name = settings.cluster_arn(account, identifier, region), settings.endpoint(identifier, region)
+    return PeerEndpoint(identifier, arn, region, host_name, peer_policy_name(identifier))
 
 
 def new_identifier() -> str:
@@ -317,7 +330,7 @@ class ClusterStore:
         own = cluster.membership.settings(directory) if cluster.membership is not None else {}
         if cluster.identifier == SYSTEM:
             own |= {"profile": "dsql", "authentication": "scram", "commit_failure_share": 0.0}
-        return settings.cluster_config().replace(
+        return settings.cluster_config(cluster.profile).replace(
             **own,
             data_directory=str(directory / DATA_NAME),
             cluster_policy_file=str(directory / POLICY_NAME),

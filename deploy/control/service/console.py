@@ -79,7 +79,9 @@ class ServiceConsole:
         # Both directions run from the start, so that a client that leaves does not keep waiting for its cluster.
         pumps = [
             asyncio.create_task(_to_cluster(client, here)),
-            asyncio.create_task(self._to_client(request, client, here, there, Client(address, port, "plain"))),
+            asyncio.create_task(
+                self._to_client(request, client, here, there, Client(address, port, "plain", knows_scram=False))
+            ),
         ]
         self._relays.update(pumps)
         with here, there:

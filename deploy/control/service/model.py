@@ -23,6 +23,7 @@ _ROLE_PATTERN = r"^arn:aws[a-z-]*:iam::[0-9]{12}:role(/[a-zA-Z0-9+=,.@_-]+)+\Z"
 
 ClusterId = Annotated[str, Meta(pattern=r"^[a-z0-9]{26}\Z")]
 StreamId = ClusterId
+Name = Annotated[str, Meta(min_length=1, max_length=256)]
 Arn = Annotated[str, Meta(pattern=r"^arn:", max_length=1011)]
 ClientToken = Annotated[str, Meta(pattern=r"^[!-~]+\Z", max_length=128)]
 TagKey = Annotated[str, Meta(pattern=_TAG_PATTERN, min_length=1, max_length=128)]
@@ -225,6 +226,46 @@ class DeleteStream(OnStreams, frozen=True):
     client_token: ClientToken | None = None
 
 
+class CreateNamedCluster(Shape, frozen=True):
+    name: str
+    multi_region: bool = False
+    regions: Annotated[tuple[Annotated[str, Meta(min_length=1, max_length=50)], ...], Meta(max_length=3)] = ()
+    witness_region: Annotated[str, Meta(max_length=50)] = ""
+    profile: Literal["postgres", "dsql", "dsql-strict"] | None = None
+    source: Name | None = None
+    target: PointInTimeTarget | None = None
+    deletion_protection_enabled: bool = True
+    client_token: ClientToken | None = None
+
+    def __post_init__(self) -> None:
+        if not re.fullmatch(r"(?![a-z0-9]{26}\Z)[A-Za-z0-9][A-Za-z0-9_-]{0,62}", self.name):
+            raise ValueError("A name has 1 to 63 letters, digits, hyphens and underscores, and cannot look like an ID")
+        if self.target is not None and self.source is None:
+            raise ValueError("target requires source")
+
+
+class ListNamedClusters(Shape, frozen=True):
+    next_token: ClusterId | None = None
+
+
+class GetNamedCluster(Shape, frozen=True):
+    name: Name
+
+
+class DeleteNamedCluster(Shape, frozen=True):
+    name: Name
+    force: bool = False
+
+
+class GetClusterUrl(Shape, frozen=True):
+    name: Name
+    region: Annotated[str, Meta(max_length=50)] = ""
+
+
+class ResetClusterPassword(Shape, frozen=True):
+    name: Name
+
+
 class Operation(NamedTuple):
     """The route of an operation, and its request class."""
 
@@ -253,6 +294,17 @@ OPERATIONS = {
     "GetStream": Operation("GET", "/stream/{clusterIdentifier}/{streamIdentifier}", GetStream),
     "DeleteStream": Operation("DELETE", "/stream/{clusterIdentifier}/{streamIdentifier}", DeleteStream),
 }
+NAMED_OPERATIONS = {
+    "CreateNamedCluster": Operation("POST", "/named-cluster", CreateNamedCluster),
+    "ListNamedClusters": Operation("GET", "/named-cluster", ListNamedClusters),
+    "GetNamedCluster": Operation("GET", "/named-cluster/{name}", GetNamedCluster),
+    "DeleteNamedCluster": Operation("DELETE", "/named-cluster/{name}", DeleteNamedCluster),
+    # The audit log omits the response only for a GET, and this one contains a password.
+    "GetClusterUrl": Operation("GET", "/named-cluster/{name}/url", GetClusterUrl),
+    "ResetClusterPassword": Operation("POST", "/named-cluster/{name}/password", ResetClusterPassword),
+}
+"""The operations that DSQL lacks (`named_clusters.py`)."""
+ALL_OPERATIONS = OPERATIONS | NAMED_OPERATIONS
 
 
 class Unsupported(NamedTuple):
@@ -273,7 +325,7 @@ UNSUPPORTED_MEMBERS = {
 
 def decode_request(name: str, path: Mapping[str, str], query: Iterable[tuple[str, str]], body: bytes) -> Shape:
     """Validate the parameters of the operation `name` and return its request. Raise ApiError if they are invalid."""
-    method, _, request = OPERATIONS[name]
+    method, _, request = ALL_OPERATIONS[name]
     members: dict[str, Any] = {}
     for key, text in query:
         if key == "tagKeys":

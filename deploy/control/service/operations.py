@@ -41,7 +41,7 @@ KMS_SECONDS_MAX = 15.0
 _RECOVERY_ACTION = "UpdateClusterRecoveryConfiguration"
 _STREAM = "/stream/"
 _STREAM_OPTIONS = {"ordering": "UNORDERED", "format": "JSON"}
-_CREATION_LOCK = "/"  # `_identifier` never returns this
+CREATION_LOCK = "/"  # `_identifier` never returns this
 
 Response = dict[str, Any]
 Result = tuple[Cluster, Response]
@@ -127,8 +127,11 @@ class Operations:
         if isinstance(request, model.CreateCluster):
             # The source's lock keeps it from being deleted before the copy's record exists.
             source = request.source.point_in_time.source_cluster_identifier if request.source else ""
-            async with self._store.lock(_CREATION_LOCK), self._store.lock(_identifier(source)):
-                cluster = await self._create(request, caller)
+            async with self._store.lock(CREATION_LOCK), self._store.lock(_identifier(source)):
+                cluster = await self.prepare(request, caller)
+                if self._store.get(cluster.identifier) is None:
+                    await self.save(None, cluster)
+                    cluster = self._store.get(cluster.identifier) or cluster  # a fleet adds the placement
             return await self._describe(cluster)
         if isinstance(request, model.GetCluster):  # without the lock, because it may wait for a KMS
             return await self._describe(self._find(request.identifier, "GetCluster", caller))
@@ -138,9 +141,9 @@ class Operations:
         name, stream = _resource(request)
         async with self._store.lock(_identifier(name)):
             old = self._find(name, type(request).__name__, caller, stream)
-            receipt = _receipt(request, caller)
+            receipt = receipt_of(request, caller)
             for earlier in old.receipts:
-                if _is_retry(receipt, earlier):
+                if is_retry(receipt, earlier):
                     return earlier.response
             new, response = self._on_cluster[type(request)](request, old, caller)
             if new is not old:
@@ -148,10 +151,11 @@ class Operations:
                     raise _conflict(old, "is being deleted")
                 if receipt is not None:
                     new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
-                await self._save(old, new)
+                await self.save(old, new)
             return response
 
-    async def _save(self, old: Cluster | None, new: Cluster) -> None:
+    async def save(self, old: Cluster | None, new: Cluster) -> None:
+        """Save a record, and start the work that its change calls for."""
         await self._store.save(new)
         if self._lifecycle is not None:
             self._lifecycle.follow(old, new)
@@ -173,7 +177,8 @@ class Operations:
 
     # ── clusters ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _create(self, request: model.CreateCluster, caller: Caller) -> Cluster:
+    async def prepare(self, request: model.CreateCluster, caller: Caller, count: int = 1) -> Cluster:
+        """Return the unsaved record of the first of `count` new peers, or a retry's earlier one. Raise ApiError."""
         settings, now = self._settings, time.time()
         actions = {
             "CreateCluster": True,
@@ -183,11 +188,11 @@ class Operations:
         }
         for action in filter(actions.get, actions):
             caller.require(action, settings.cluster_arn(caller.key.account, "*"))
-        receipt, clusters = _receipt(request, caller), self._store.all()
+        receipt, clusters = receipt_of(request, caller), self._store.all()
         for earlier in filter(self._is_here, clusters):
-            if _is_retry(receipt, earlier.creation):
+            if is_retry(receipt, earlier.creation):
                 return replace(earlier, tags=request.tags)  # the caller may not be allowed to read the present ones
-        if len(clusters) >= settings.clusters_max:
+        if len(clusters) + count > settings.clusters_max:
             message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
             raise over_quota("*", "clusters_max", message)
         cluster = replace(
@@ -210,8 +215,7 @@ class Operations:
             cluster = replace(cluster, kms_key=key, is_customer_key=True)
         if cluster.kms_key and (problem := await self._key_problem(cluster)):
             raise invalid(problem)
-        await self._save(None, cluster)
-        return self._store.get(cluster.identifier) or cluster  # a fleet adds the placement
+        return cluster
 
     def _with_peers(self, cluster: Cluster, wanted: model.MultiRegionProperties, caller: Caller) -> Cluster:
         if not self._settings.fleet_host:
@@ -239,13 +243,14 @@ class Operations:
             )
         for each in (new, *self._peers(new)):  # the copying starts with the last peering, which may be months later
             if each.status == "PENDING_SETUP" and each.source and (source := self._store.get(each.source.identifier)):
-                self._require_copying(source, caller)
+                self.require_copying(source, caller)
         return new
 
     def _peers(self, cluster: Cluster) -> list[Cluster]:
         return list(filter(None, map(self._store.get, cluster.peers)))
 
-    def _require_copying(self, source: Cluster, caller: Caller) -> None:
+    def require_copying(self, source: Cluster, caller: Caller) -> None:
+        """Raise ApiError unless the caller may copy a cluster."""
         caller.require("CreateClusterFromSource", self._arn(source), source.policy)
         if source.policy:  # the copy has the data without the policy, which would be a way around a Deny
             caller.require("DeleteClusterPolicy", self._arn(source), source.policy)
@@ -254,7 +259,7 @@ class Operations:
         source = self._find(point.source_cluster_identifier, "CreateClusterFromSource", caller)
         if source.account != cluster.account:
             raise invalid("the source cluster must be in the same account as the new cluster")
-        self._require_copying(source, caller)
+        self.require_copying(source, caller)
         if source.status != "ACTIVE":
             raise _conflict(source, f"is {source.status} and cannot be a source")
         if point.target is not None:
@@ -262,7 +267,9 @@ class Operations:
         origin = Source(source.identifier, point.target.timestamp_us if point.target else None)
         if source.kms_key:
             cluster = replace(cluster, kms_key=source.kms_key, is_customer_key=source.is_customer_key)
-        return replace(cluster, status="CREATING", source=origin, recovery_days=source.recovery_days)
+        return replace(
+            cluster, status="CREATING", source=origin, recovery_days=source.recovery_days, profile=source.profile
+        )
 
     def _list(self, request: model.ListClusters, caller: Caller) -> Response:
         """List in the order of IDs. The token is the last ID of a page, so changes between pages skip nothing."""
@@ -291,7 +298,8 @@ class Operations:
             cluster = replace(cluster, recovery_days=request.recovery_period_in_days, recoverable_since=since)
         return cluster, self._summary(cluster)
 
-    def _delete(self, request: model.DeleteCluster, cluster: Cluster, caller: Caller) -> Result:
+    def require_deletable(self, cluster: Cluster) -> None:
+        """Raise ApiError if a cluster is protected, or is being copied."""
         if cluster.deletion_protection:
             raise invalid(
                 f"cluster {cluster.identifier} has deletion protection enabled: turn it off first",
@@ -304,6 +312,9 @@ class Operations:
                 and other.source.identifier == cluster.identifier
             ):
                 raise _conflict(cluster, f"is the source of cluster {other.identifier}, which is still {other.status}")
+
+    def _delete(self, request: model.DeleteCluster, cluster: Cluster, caller: Caller) -> Result:
+        self.require_deletable(cluster)
         if cluster.status == "ACTIVE" and any(peer.status == "ACTIVE" for peer in self._peers(cluster)):
             cluster = replace(cluster, status="PENDING_DELETE")
         elif cluster.status not in ("DELETING", "PENDING_DELETE"):
@@ -366,7 +377,8 @@ class Operations:
             "encryptionDetails": await self._encryption(cluster),
         }
         if cluster.source is not None:
-            arn = self._settings.cluster_arn(cluster.account, cluster.source.identifier)
+            source = self._store.get(cluster.source.identifier) or cluster
+            arn = self._settings.cluster_arn(cluster.account, cluster.source.identifier, source.region)
             response["source"] = {"pointInTime": {"sourceClusterArn": arn}}
         if cluster.peers or cluster.status == "PENDING_SETUP":
             witness = {"witnessRegion": cluster.witness_region} if cluster.witness_region else {}
@@ -520,7 +532,7 @@ def _identifier(name: str) -> str:
     return name.rpartition("/")[2]
 
 
-def _receipt(request: model.Shape, caller: Caller) -> Receipt | None:
+def receipt_of(request: model.Shape, caller: Caller) -> Receipt | None:
     """Return the receipt of a request that has a client token. Each principal has its own tokens."""
     token = getattr(request, "client_token", None)
     if token is None:
@@ -529,7 +541,7 @@ def _receipt(request: model.Shape, caller: Caller) -> Receipt | None:
     return Receipt(f"{caller.key.principal} {token}", hashlib.sha256(content).hexdigest())
 
 
-def _is_retry(receipt: Receipt | None, earlier: Receipt | None) -> bool:
+def is_retry(receipt: Receipt | None, earlier: Receipt | None) -> bool:
     """Check whether two calls are the same. Raise ConflictException if they only share their token."""
     if receipt is None or earlier is None or receipt.token != earlier.token:
         return False

@@ -7,7 +7,8 @@ The cluster does the handshake itself, so it sees the client's address, and the 
 A client that starts with TLS and does not offer the ALPN protocol `postgresql` speaks HTTPS, and is routed likewise.
 
 The router does the handshake only if the server name leads to no cluster. It then relays the session if the startup
-packet has an `amzn-cluster-id`, and otherwise delivers the error.
+packet has an `amzn-cluster-id` or a user name ROLE.ID, and otherwise delivers the error. With such a user name, a
+client on loopback needs no TLS, and its socket is handed over.
 """
 
 from __future__ import annotations
@@ -16,16 +17,21 @@ import asyncio
 import contextlib
 import logging
 import math
+import re
 import socket
 import struct
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from deploy.control.service.channel import Client
+from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
 from deploy.server.node.file_limits import descriptor_limit
 from frontend.errors import SqlError
 from frontend.http.errors import HttpError
+from frontend.wire.auth.hba import parse_address
 from frontend.wire.codec import messages
 from frontend.wire.keepalive import DEFAULTS
 from frontend.wire.startup import CLUSTER_ID_OPTIONS
@@ -88,6 +94,10 @@ class ClientConnection:
         packet = (await self.peek(length))[4:]
         self.buffer = self.buffer[length:]
         return packet
+
+    def since(self, packet: bytes) -> bytes:
+        """Return the input from the start of the packet that was consumed last."""
+        return (len(packet) + 4).to_bytes(4) + packet + self.buffer
 
     async def client_hello(self) -> bytes:
         """Return the body of the ClientHello, which may span several records, without consuming it."""
@@ -155,11 +165,11 @@ class Router:
     """Routes the clients of the listening sockets to their clusters.
 
     Attributes:
-        tls: The configuration with which errors are delivered and sessions are relayed.
+        certificates: Those with which errors are delivered and sessions are relayed.
     """
 
-    def __init__(self, settings: ServiceSettings, supervisor: Destinations, tls: ServerTls) -> None:
-        self.tls = tls
+    def __init__(self, settings: ServiceSettings, supervisor: Destinations, certificates: ServerCertificates) -> None:
+        self.certificates = certificates
         self._settings = settings
         self._supervisor = supervisor
         self._count_max = min(COUNT_MAX, descriptor_limit() // 4)
@@ -198,6 +208,7 @@ class Router:
             connection.socket.close()
 
     async def _route(self, connection: ClientConnection, address: str, port: int) -> None:
+        client = Client(address, port, "plain", server=connection.socket.getsockname()[:2])
         is_direct = (await connection.peek(1))[0] == FIRST_BYTE
         if not is_direct:
             packet = await connection.packet()
@@ -205,10 +216,7 @@ class Router:
                 await connection.send(b"N")
                 packet = await connection.packet()
             if messages.startup_code(packet) != messages.SSL_REQUEST:
-                refusal = SqlError(
-                    "08P01", "unable to accept connection, SSL is mandatory", hint="Use sslmode=require."
-                )
-                await self._finish(connection, packet, refusal)
+                await self._route_plain(connection, client, packet)
                 return
             if connection.buffer:  # it may have been injected before the handshake (CVE-2021-23214)
                 refusal = messages.protocol_violation("received unencrypted data after SSL request")
@@ -217,25 +225,39 @@ class Router:
             await connection.send(b"S")
         hello = await connection.client_hello()
         is_https = is_direct and bytes([len(ALPN)]) + ALPN.encode() not in _extension(hello, _ALPN)
-        client = Client(address, port, "https" if is_https else "direct_tls" if is_direct else "tls", connection.buffer)
+        client = replace(
+            client, protocol="https" if is_https else "direct_tls" if is_direct else "tls", received=connection.buffer
+        )
         self._pending.leave(connection)
         try:
             await self._hand_over(server_name(hello), connection.socket, client)
         except SqlError as error:
             self._pending.enter(connection, address)
-            await self._end_tls(connection, client, error)
+            await self._end_tls(connection, client, self.certificates.for_name(server_name(hello)), error)
 
-    async def _end_tls(self, connection: ClientConnection, client: Client, refusal: SqlError) -> None:
+    async def _route_plain(self, connection: ClientConnection, client: Client, packet: bytes) -> None:
+        hint = "Use sslmode=require, or the URL from `boreal cluster url NAME`."
+        refusal = SqlError("08P01", "unable to accept connection, SSL is mandatory", hint=hint)
+        try:
+            if parse_address(client.address).is_loopback and (identifier := _named_cluster(packet, ())):
+                self._pending.leave(connection)
+                await self._hand_over(identifier, connection.socket, replace(client, received=connection.since(packet)))
+                return
+        except SqlError as error:
+            refusal = error
+        await self._finish(connection, packet, refusal)
+
+    async def _end_tls(self, connection: ClientConnection, client: Client, tls: ServerTls, refusal: SqlError) -> None:
         """Do the handshake of a client that could not be handed over, and then relay or refuse it."""
-        await connection.start_tls(self.tls)
+        await connection.start_tls(tls)
         if client.protocol == "https" and (await connection.peek(1)).isalpha():
             await connection.refuse_http(refusal)
             return
         packet = await connection.packet()
         try:
-            if refusal.sqlstate in _NO_CLUSTER and (identifier := _cluster_option(packet)):
-                received = (len(packet) + 4).to_bytes(4) + packet + connection.buffer
-                await self._relay(identifier, connection, Client(client.address, client.port, "plain", received))
+            if refusal.sqlstate in _NO_CLUSTER and (identifier := _named_cluster(packet, CLUSTER_ID_OPTIONS)):
+                client = replace(client, protocol="plain", received=connection.since(packet), end_point=tls.end_point)
+                await self._relay(identifier, connection, client)
                 return
         except SqlError as error:
             refusal = error
@@ -243,7 +265,7 @@ class Router:
 
     async def _relay(self, identifier: str, connection: ClientConnection, client: Client) -> None:
         if self._relayed_count >= self._count_max // 2:
-            message = "unable to accept connection, too many clients use amzn-cluster-id"
+            message = "unable to accept connection, too many clients use TLS without their cluster's endpoint"
             raise SqlError("53300", message, hint="Connect to the cluster's endpoint, or try again later.")
         here, there = socket.socketpair()
         self._pending.leave(connection)  # the cluster limits the login from here on
@@ -266,7 +288,7 @@ class Router:
                 "08006",
                 "unable to accept connection, SNI was not received",
                 hint=f"Connect to the host name {self._settings.endpoint('ID')}, not to an address, with a driver that "
-                "supports server name indication (SNI), or add the option -c amzn-cluster-id=ID.",
+                "supports server name indication (SNI), or use the URL from `boreal cluster url NAME`.",
             )
         identifier = name.partition(".")[0]
         if self._supervisor.offer(identifier, accepted, client):
@@ -288,13 +310,14 @@ class Router:
             self._supervisor.cancel(*_CANCEL.unpack(packet)[1:])
 
 
-def _cluster_option(packet: bytes) -> str:
-    """Return the `amzn-cluster-id` of a StartupMessage, or "". Raise SqlError if the message is malformed."""
+def _named_cluster(packet: bytes, options: Sequence[str]) -> str:
+    """Return the cluster ID in the `options` or the user name of a StartupMessage, or "". Raise SqlError."""
     if messages.startup_code(packet) >> 16 != 3:
         return ""
     parameters = messages.parse_startup(packet)
     settings = dict(messages.parse_options(parameters.get("options", ""))) | parameters
-    return next((settings[name] for name in CLUSTER_ID_OPTIONS if name in settings), "")
+    suffix = re.search(r"\.([a-z0-9]{26})\Z", parameters.get("user", ""))
+    return next((settings[name] for name in options if name in settings), suffix[1] if suffix else "")
 
 
 def server_name(hello: bytes) -> str:

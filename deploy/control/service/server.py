@@ -31,9 +31,11 @@ from deploy.control.service.isolation import public_environment
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metrics import ServiceMetrics
+from deploy.control.service.named_clusters import SingleHost
 from deploy.control.service.operations import Operations
 from deploy.control.service.restores import Adopter, serve_restore
 from deploy.control.service.router import Router
+from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.control.service.stream_host import StreamHost
 from deploy.control.service.supervisor import Destinations, Supervisor
@@ -48,7 +50,6 @@ from frontend.errors import SqlError
 from frontend.http.connections import HttpConnections
 from frontend.http.lazy_listener import listen
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
-from frontend.wire.tls import load_server_tls
 from journal import system
 from journal.durable_files import replace_file
 from journal.errors import BorealError
@@ -154,9 +155,11 @@ async def _serve(
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
-        calls = fleet.calls if fleet is not None else Operations(settings, store, lifecycle)
+        calls = (
+            fleet.calls if fleet else SingleHost(settings, store, Operations(settings, store, lifecycle), supervisor)
+        )
         destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
-        router = Router(settings, destinations, load_server_tls(files.certificate_file, files.key_file))
+        router = Router(settings, destinations, ServerCertificates(settings, files))
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
         joined = spawn(fleet.join() if fleet is not None else asyncio.sleep(0))
 
@@ -183,7 +186,7 @@ async def _serve(
         closing.callback(Path(path).unlink, missing_ok=True)
         routes = ServiceMetrics(settings, store, supervisor).routes
         api = await closing.enter_async_context(
-            serve_api(settings, calls, destinations, api_sockets, router.tls, routes)
+            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         tasks.append(spawn(maintenance.run()))
@@ -238,11 +241,11 @@ async def _renew(
         reload.clear()
         try:
             files = _certificates(settings, calls.regions)
-            router.tls = api.tls = load_server_tls(files.certificate_file, files.key_file)
+            router.certificates = ServerCertificates(settings, files)
+            api.tls = router.certificates.local
         except (BorealError, OSError) as error:
             logger.error("could not renew the certificates: %s", error)
-        else:
-            supervisor.reload()
+        supervisor.reload()
 
 
 async def _serve_command(

@@ -10,14 +10,16 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
-from deploy.server.certificates import LocalTls
+from deploy.server.certificates import LocalTls, host_names
 from deploy.server.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load, resolve_aliases
 from deploy.server.logs import LogFormat
 from frontend.wire.auth.policies import Memberships, parse_memberships
+from journal.durable_files import replace_file
 
 ACCESS_KEYS_NAME = "access-keys.json"
 ADDRESSES_NAME = "addresses.json"
 FLEET_KEY_NAME = "fleet.key"
+PASSWORDS_KEY_NAME = "passwords.key"
 CLUSTER_MEMORY_BYTES_MIN = 256 << 20
 
 CLUSTER_DEFAULTS: dict[str, Any] = {
@@ -85,7 +87,9 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         api_host, api_port: Address and port of the API. On a non-loopback address the API uses TLS.
         region: The region in ARNs and endpoints, for which requests and tokens must be signed.
         domain: The endpoint of a cluster is `ID.dsql.REGION.DOMAIN`.
-        profile: The profile of all clusters. With `postgres`, roles can log in with a password as well as a token.
+        profile: The profile of the clusters that DSQL's API or a restore creates. Only `postgres` accepts passwords.
+        tls_certificate_file, tls_key_file: PEM files with your own certificate chain and its key, which SIGHUP reloads.
+            Both ports serve it for its names, except for the endpoints of clusters. URLs use its first host name.
         source_vpcs, organizations: As for a node. They apply to API calls and to logins.
         idle_seconds: A cluster goes to sleep when its sessions have been closed or idle for this long.
         awake_max: Maximum number of clusters that are awake. At the limit, the cluster that has been idle longest goes
@@ -146,6 +150,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     region: Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,20}\Z")] = "us-east-1"
     domain: Annotated[str, Meta(pattern=r"^[a-z0-9-]+(\.[a-z0-9-]+)*\Z", max_length=150)] = "on.aws"
     profile: Literal["postgres", "dsql", "dsql-strict"] = "dsql"
+    tls_certificate_file: str = ""
+    tls_key_file: str = ""
     source_vpcs: tuple[str, ...] = ()
     organizations: tuple[str, ...] = ()
     idle_seconds: Duration = 300.0
@@ -211,6 +217,20 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             raise refusal from error
         return key
 
+    def password_secret(self) -> bytes:
+        """Return the secret from which the passwords in URLs are derived. Without a fleet, create it if necessary."""
+        if self.fleet_host:
+            return self.read_fleet_key()
+        if not (file := self.directory / PASSWORDS_KEY_NAME).exists():
+            replace_file(file, os.urandom(32))
+        return file.read_bytes()
+
+    def client_host(self) -> str:
+        """Return this host's name or address for URLs. Raise CertificateError if `tls_certificate_file` is invalid."""
+        names = host_names(Path(self.tls_certificate_file)) if self.tls_certificate_file else []
+        address = (self.fleet_host or "127.0.0.1") if self.pg_host in ("", "0.0.0.0", "::") else self.pg_host
+        return next((name for name in names if "*" not in name), address)
+
     @property
     def tls_directory(self) -> Path:
         """Return the directory of the local CA and the server certificate."""
@@ -236,8 +256,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         """Return the memory limit of an isolated cluster."""
         return self.cluster_memory_bytes_max or os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 4
 
-    def cluster_config(self) -> Config:
-        """Return the node settings that all clusters share. Raise ConfigError if `cluster_settings` is invalid."""
+    def cluster_config(self, profile: str = "") -> Config:
+        """Return the node settings of a profile's clusters. Raise ConfigError if `cluster_settings` is invalid."""
         tuned = resolve_aliases(self.cluster_settings)
         for name in tuned.keys() - CLUSTER_TUNABLE:
             raise ConfigError(f"cluster_settings: {name} is not one of {', '.join(sorted(CLUSTER_TUNABLE))}")
@@ -246,12 +266,13 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
                 raise ConfigError(f"{name} requires isolate_accounts")
         if 0 < self.cluster_memory_bytes_max < CLUSTER_MEMORY_BYTES_MIN:
             raise ConfigError(f"cluster_memory_bytes_max must be 0 or at least {CLUSTER_MEMORY_BYTES_MIN}")
-        tls = LocalTls.of(self.tls_directory)
+        tls, profile = LocalTls.of(self.tls_directory), profile or self.profile
         shared = {
             **CLUSTER_DEFAULTS,
             **tuned,
-            **{name: getattr(self, name) for name in ("region", "pg_port", "profile", "log_level", "log_format")},
-            "authentication": "iam-or-password" if self.profile == "postgres" else "scram",
+            **{name: getattr(self, name) for name in ("region", "pg_port", "log_level", "log_format")},
+            "profile": profile,
+            "authentication": "iam-or-password" if profile == "postgres" else "scram",
             "source_vpcs": self.source_vpcs,
             "organizations": self.organizations,
             "faults_file": self.faults_file and os.path.abspath(self.faults_file),

@@ -50,7 +50,7 @@ from deploy.control.service.channel import (
     Stopped,
     Wake,
 )
-from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of
+from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of, peer_endpoint
 from deploy.control.service.fork_server import Child, ForkServer
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
@@ -506,7 +506,10 @@ class Supervisor:
         start = Start(
             config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at, record.stream_orders
         )
-        start = replace(start, applied_by=self.applied_by(record))
+        peers = [
+            peer_endpoint(self._settings, record.account, each.identifier, each.region) for each in record.peer_clusters
+        ]
+        start = replace(start, applied_by=self.applied_by(record), peers=tuple(peers))
         node = config.node
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
@@ -637,7 +640,7 @@ class Supervisor:
 def not_active(settings: ServiceSettings, record: Cluster | None) -> SqlError:
     """Return the error for a client of a cluster that does not exist or takes no clients."""
     if record is None:
-        hint = f"The host name must be the endpoint of a cluster: {settings.endpoint('ID')}."
+        hint = f"Use the URL from `boreal cluster url NAME`, or the endpoint of a cluster: {settings.endpoint('ID')}."
         return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
     return SqlError(
         "08004",

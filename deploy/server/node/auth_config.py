@@ -19,13 +19,16 @@ from typing import TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from deploy.server import confinement
-from deploy.server.config import AccessSettings, Config, ConfigError
+from deploy.server.config import OWNER_VERIFIER_NAME, AccessSettings, Config, ConfigError
+from deploy.server.node.context import NodeContext
 from frontend.access.memberships import roles_of
+from frontend.evaluation.system_information import PasswordUse
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.identity import password_expired
 from frontend.settings.settings import TOKENS_VALID_FROM
-from frontend.wire.auth.admission import ALWAYS_IAM, ALWAYS_SCRAM, LOOPBACK_TRUST, AuthConfig, IamVerifier
+from frontend.wire.auth.admission import ALWAYS_IAM, ALWAYS_SCRAM, LOOPBACK_TRUST, OWNER_ROLE, AuthConfig, IamVerifier
 from frontend.wire.auth.hba import FILE_BYTES_MAX, AccessRule, FaultyLine, NameMapping, parse_mappings, parse_rules
+from frontend.wire.handover import PeerEndpoint
 from storage.view import StorageView
 
 log = logging.getLogger(__name__)
@@ -36,7 +39,8 @@ Entry = TypeVar("Entry", AccessRule, NameMapping)
 class CatalogRoles:
     """Implementation of `frontend.wire.auth.admission.Roles` that reads this node's catalog."""
 
-    def __init__(self, view: StorageView) -> None:
+    def __init__(self, view: StorageView, context: NodeContext) -> None:
+        self._context = context
         self._view = view
 
     def verifier(self, role: str) -> str | None:
@@ -44,7 +48,7 @@ class CatalogRoles:
         found = self._view.catalogs.first.role(role)
         if found is None or not found.login or password_expired(found, postgres_now()):
             return None
-        return found.password
+        return managed_verifier(self._context, role) or found.password
 
     def is_superuser(self, role: str) -> bool:
         """Check whether the role exists and is a superuser."""
@@ -57,10 +61,10 @@ class CatalogRoles:
         member, group = catalog.role(role), catalog.role(other)
         return member is not None and group is not None and group.oid in roles_of(catalog, member.oid)
 
-    def is_granted_to(self, role: str, principal: str) -> bool:
-        """Check whether AWS IAM GRANT has mapped the principal with this ARN to the role."""
+    def iam_principals(self, role: str) -> Sequence[str]:
+        """Return the ARNs of the principals that AWS IAM GRANT has mapped to the role."""
         found = self._view.catalogs.first.role(role)
-        return found is not None and principal in found.iam_principals
+        return found.iam_principals if found is not None else ()
 
     def tokens_revoked_until(self, role: str, database: str) -> float:
         """Return the time up to which the role's tokens are revoked, in seconds since the Unix epoch.
@@ -82,8 +86,23 @@ class CatalogRoles:
         return max([datetime.fromisoformat(timestamp).timestamp() for timestamp in timestamps], default=0.0)
 
 
-def load_access(config: Config) -> AuthConfig:
-    """Load the access rules, user name maps and token keys that the settings name.
+def managed_verifier(context: NodeContext, role: str) -> str | None:
+    """Return the verifier with which `boreal serve` replaces a role's own password, or None."""
+    if not context.hosted_as or role != OWNER_ROLE:
+        return None
+    file = context.directory.with_name(OWNER_VERIFIER_NAME)
+    return file.read_text() if file.exists() else None
+
+
+def password_use(context: NodeContext, role: str) -> PasswordUse:
+    """Return what logins would do with a password that SQL sets for a role."""
+    if managed_verifier(context, role):
+        return "managed"
+    return "accepted" if context.config.node.profile == "postgres" or context.config.access.hba_file else "ignored"
+
+
+def load_access(config: Config, peers: tuple[PeerEndpoint, ...] = ()) -> AuthConfig:
+    """Load the access rules, user name maps and token keys that the settings name. For `peers`, see `Node`.
 
     Raises:
         ConfigError: A file is unreadable or invalid, or a rule requires a file that is not configured.
@@ -108,7 +127,11 @@ def load_access(config: Config) -> AuthConfig:
         mappings = _require_valid(f"ident_file {config.access.ident_file}", read_mappings(config.access))
     has_iam = any(rule.method == "iam" for rule in rules)
     return AuthConfig(
-        rules, mappings, _token_keys(config.access), _iam(config) if has_iam else None, bool(config.access.hba_file)
+        rules,
+        mappings,
+        _token_keys(config.access),
+        _iam(config, peers) if has_iam else None,
+        bool(config.access.hba_file),
     )
 
 
@@ -137,7 +160,7 @@ def _token_keys(access: AccessSettings) -> Sequence[Ed25519PublicKey]:
         raise ConfigError(f"token_keys_file: {error}") from error
 
 
-def _iam(config: Config) -> IamVerifier:
+def _iam(config: Config, peers: tuple[PeerEndpoint, ...]) -> IamVerifier:
     from deploy.server.node import brokered_keys
     from frontend.wire.auth import sigv4
     from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys  # imported lazily, like `tokens`
@@ -152,6 +175,10 @@ def _iam(config: Config) -> IamVerifier:
             read_policy(policy_file)
     except (AccessKeyError, InvalidPolicy) as error:
         raise ConfigError(str(error)) from error
+    if peers and policy_file is not None:  # the node also serves the endpoints of its peers
+        peers += (
+            PeerEndpoint(config.cluster_id, config.arn, config.aws_region, config.endpoint_name, policy_file.name),
+        )
     return IamLogin(
         keys,
         policy_file,
@@ -161,6 +188,7 @@ def _iam(config: Config) -> IamVerifier:
         parse_memberships(config.access.source_vpcs, config.access.organizations),
         accepts_passwords=config.access.authentication == "iam-or-password",
         verify_signature=brokered_keys.verify_token if confinement.current else sigv4.verify_token,
+        peers=() if config.node.profile == "dsql-strict" else peers,
     )
 
 

@@ -97,7 +97,7 @@ if TYPE_CHECKING:
     from deploy.server.node.local_gateway_supervisor import LocalGateways
     from deploy.server.node.sql_part import SqlPart
     from frontend.services.node_state import Services
-    from frontend.wire.handover import Client
+    from frontend.wire.handover import Client, PeerEndpoint
     from frontend.wire.listener import Listener
 
 logger = logging.getLogger(__name__)
@@ -114,6 +114,7 @@ class Node:
             `pg_socket_directory`.
         network: Replaces the host's network if `environment` is None.
         local_gateway: Makes this a local gateway of another node. It then has no port for clients and no admin API.
+        peers: In a fleet, the endpoints of the cluster in its other regions.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -134,7 +135,9 @@ class Node:
         hosted_as: int = 0,
         network: Network | None = None,
         local_gateway: Setup | None = None,
+        peers: tuple[PeerEndpoint, ...] = (),
     ) -> None:
+        self._peers = peers
         limits = with_memory_shares(config.limits, config.node.processes)
         self.config = config = msgspec.structs.replace(config, limits=limits)
         if local_gateway is not None and local_gateway.socket_directory is not None:
@@ -230,7 +233,7 @@ class Node:
     async def _start(self) -> None:
         config, context, directory = self.config, self._context, self._context.directory
         began = time.perf_counter()
-        access = load_access(config)
+        access = load_access(config, self._peers)
         journal_of, sql_of = _import_parts(config)
         if not (context.hosted_as or context.local_gateway or (directory / LOCK_NAME).exists()):
             await _check_ports(config)
@@ -255,7 +258,7 @@ class Node:
         journal.lifetime.failed.add_done_callback(self._on_failed)
         if sql_of is not None:
             self.sql = sql_of(journal, has_tls=self._tls is not None)
-        roles = CatalogRoles(self.view) if self.view is not None else None
+        roles = CatalogRoles(self.view, self._context) if self.view is not None else None
         self._admission = Authenticator(
             access, roles, tls_required=config.access.tls_required, cluster=config.node.cluster
         )
@@ -361,7 +364,7 @@ class Node:
         If a file is invalid, log the error and keep the old configuration.
         """
         try:
-            tls, access = load_tls(self.config), load_access(self.config)
+            tls, access = load_tls(self.config), load_access(self.config, self._peers)
             if self._context.peer_tls[0] is not None:
                 renew_peer_contexts(self._context.peer_tls, *self.config.node.peer_files)
         except BorealError as error:

@@ -25,7 +25,7 @@ from deploy import VERSION
 from deploy.server.config import Config, ConfigError, NodeSettings
 from deploy.server.data.view_consumer import COLUMNS_NAME
 from deploy.server.monitoring.status import NodeStatus
-from deploy.server.node.auth_config import read_mappings, read_rules
+from deploy.server.node.auth_config import password_use, read_mappings, read_rules
 from deploy.server.node.context import keep_running, load_module, naming
 from deploy.server.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.server.node.journal_part import JournalPart
@@ -245,6 +245,7 @@ class SqlPart(ABC):
             column_files=column_files,
             slot_bytes_max=config.retention.slot_bytes_max,
             retention_us=self.context.retention_us,
+            password_use=partial(password_use, self.context),
             access_rules=partial(read_rules, config),
             name_mappings=partial(read_mappings, config.access),
         )

@@ -158,6 +158,8 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         client.workers.is_waiting(client.tasks),
         client.throttle.is_waiting,
         client.tasks.is_waiting_for_read,
+        startup.server_address,
+        startup.server_port,
     )
 
 

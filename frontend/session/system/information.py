@@ -21,6 +21,7 @@ from frontend.evaluation.system_information import (
     LockRow,
     NameMappingRow,
     NodeActivity,
+    PasswordUse,
     PreparedStatementRow,
     SessionRow,
     SettingRow,
@@ -373,6 +374,10 @@ class SessionInformation:
                 without_unit(definition.default, unit),
                 without_unit(settings.reset_value(lowered), unit),
             )
+
+    def password_use(self, role: str) -> PasswordUse:
+        """Return what logins would do with a password that SQL sets for a role."""
+        return self._client.services.options.password_use(role)
 
     def access_rules(self) -> Iterator[AccessRuleRow]:
         """Return the rows of pg_hba_file_rules from the current contents of the file."""

@@ -37,6 +37,9 @@ from frontend.wire.handover import PeerEndpoint
 
 logger = logging.getLogger(__name__)
 
+OWNER_ROLE = "postgres"
+"""The role in the URL of a cluster of `boreal serve`, which manages its password."""
+
 
 class Roles(Protocol):
     """The role information that is needed before a client is authenticated."""
@@ -50,8 +53,8 @@ class Roles(Protocol):
     def is_member(self, role: str, other: str) -> bool:
         """Check whether `role` is `other` or a member of it."""
 
-    def is_granted_to(self, role: str, principal: str) -> bool:
-        """Check whether AWS IAM GRANT has mapped the principal with this ARN to the role."""
+    def iam_principals(self, role: str) -> Sequence[str]:
+        """Return the ARNs of the principals that AWS IAM GRANT has mapped to the role."""
 
     def tokens_revoked_until(self, role: str, database: str) -> float:
         """Return the time, in seconds since the Unix epoch, up to which issued tokens are revoked.
@@ -72,8 +75,8 @@ class NoRoles:
     def is_member(self, role: str, other: str) -> bool:
         return role == other
 
-    def is_granted_to(self, role: str, principal: str) -> bool:
-        return False
+    def iam_principals(self, role: str) -> Sequence[str]:
+        return ()
 
     def tokens_revoked_until(self, role: str, database: str) -> float:
         return 0.0
@@ -145,6 +148,9 @@ class IamVerifier(Protocol):
 
     def is_password(self, text: str) -> bool:
         """Check whether a client's secret is to be verified as a password."""
+
+    def needs_password(self, role: str, roles: Roles) -> bool:
+        """Check whether passwords are accepted, and no token can log in as the role."""
 
     def password_refusal(self, caller: Caller) -> AccessDenied | None:
         """Return the error for a client with a password, if the policy denies its login."""
@@ -305,17 +311,20 @@ class Authenticator:
             SqlError: FATAL 28P01 if the secret is wrong; FATAL 53300 after too many failed attempts. For `iam`,
                 an AccessDenied.
         """
-        if rule.method != "iam":
-            return await self._verify_throttled(rule, caller, origin, secret)
-        assert self.access.iam is not None
-        iam = self.access.iam if caller.endpoint is None else self.access.iam.at(caller.endpoint)
-        if not iam.is_password(secret):
+        if rule.method == "iam" and not (iam := self._iam(caller)).is_password(secret):
             # Not throttled: a signature is cheap to check and cannot be guessed, and test suites send many bad ones.
             return iam.verify(caller, secret, self.roles)
-        if (refusal := iam.password_refusal(caller)) is not None:
-            raise refusal
-        password = await self._verify_throttled(rule, caller, origin, secret)
-        return Credential(lambda: password.is_revoked() or iam.password_refusal(caller) is not None)
+        if rule.method == "iam" and (refusal := iam.password_refusal(caller)) is not None:
+            raise refusal  # before the attempt is counted, so that a denied client cannot throttle others
+        return await self._verify_throttled(rule, caller, origin, secret)
+
+    def _iam(self, caller: Caller) -> IamVerifier:
+        assert self.access.iam is not None
+        return self.access.iam if caller.endpoint is None else self.access.iam.at(caller.endpoint)
+
+    def needs_password(self, user: str) -> bool:
+        """Check whether an `iam` rule can admit a role only by password, so that the server can ask for SCRAM."""
+        return self.access.iam is not None and self.access.iam.needs_password(user, self.roles)
 
     async def _verify_throttled(self, rule: AccessRule, caller: Caller, origin: str, secret: str) -> Credential:
         user = caller.user
@@ -327,16 +336,22 @@ class Authenticator:
             is_revoked = self._require_token(caller, secret)
         else:
             # Hash in one background thread, which caps the CPU time that unauthenticated clients can consume.
-            stored, is_revoked = self.roles.verifier(user), self.watch_password(user)
+            stored, is_revoked = self.roles.verifier(user), self.watch_password(rule, caller)
             if not await self._password_cache.proves(origin, user, stored, secret):
                 raise password_failure(user)
         self.throttle.record_success(origin, user)
         return Credential(is_revoked)
 
-    def watch_password(self, user: str) -> Callable[[], bool]:
-        """Return a function that checks whether the role's current password has since changed or expired."""
-        stored = self.roles.verifier(user)
-        return lambda: self.roles.verifier(user) != stored
+    def watch_password(self, rule: AccessRule, caller: Caller) -> Callable[[], bool]:
+        """Return a function that checks whether the role's password has since changed, expired or been denied.
+
+        Raises:
+            AccessDenied: The cluster's policy denies the login now.
+        """
+        stored, iam = self.roles.verifier(caller.user), self._iam(caller) if rule.method == "iam" else None
+        if iam is not None and (refusal := iam.password_refusal(caller)) is not None:
+            raise refusal
+        return lambda: self.roles.verifier(caller.user) != stored or bool(iam and iam.password_refusal(caller))
 
     def _require_token(self, caller: Caller, secret: str) -> Callable[[], bool]:
         from frontend.wire.auth.tokens import (

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
-from frontend.wire.auth.admission import AccessDenied, Credential, Roles
+from frontend.wire.auth.admission import OWNER_ROLE, AccessDenied, Credential, Roles
 from frontend.wire.auth.hba import Caller
 from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, read_policy
 from frontend.wire.auth.sigv4 import InvalidSignature, NotSigned, SignedToken, verify_token
@@ -41,6 +41,7 @@ class IamLogin:
         region, endpoint: The region and the host name that tokens must be signed for.
         accepts_passwords: A role's password can take the place of a token.
         verify_signature: Replaced in a process that may not know the keys' secrets.
+        peers: The endpoints whose tokens are also valid here, if the policies of both clusters allow the login.
     """
 
     keys: AccessKeys
@@ -51,6 +52,7 @@ class IamLogin:
     memberships: Memberships = NO_MEMBERSHIPS
     accepts_passwords: bool = False
     verify_signature: Callable[[str, AccessKeys, str], SignedToken] = verify_token
+    peers: tuple[PeerEndpoint, ...] = ()
 
     def at(self, endpoint: PeerEndpoint) -> IamLogin:
         """Return the verifier for the clients of a peer cluster. It refuses all if that one's policy is missing."""
@@ -62,15 +64,22 @@ class IamLogin:
         """Check whether a client's secret is to be verified as a password."""
         return self.accepts_passwords and "X-Amz-Signature=" not in text
 
+    def needs_password(self, role: str, roles: Roles) -> bool:
+        """Check whether passwords are accepted, and no token can log in as the role."""
+        return self.accepts_passwords and role != ADMIN_ROLE and not roles.iam_principals(role)
+
     def password_refusal(self, caller: Caller) -> AccessDenied | None:
         """Return the error for a client with a password, if the policy denies its login to every principal."""
         try:
             policy = read_policy(self.policy_file) if self.policy_file else None
         except InvalidPolicy as error:
             return _misconfigured(error, None)
-        action, context = f"dsql:{action_for(caller.user)}", self.memberships.context(None, caller.address)
-        if any(not each.allows and each.applies(action, self.arn, context) for each in policy or ()):
-            return AccessDenied("the cluster's policy denies the login")
+        context = self.memberships.context(None, caller.address)
+        # The owner has the privileges of admin, so a Deny for admin applies too.
+        for role in (OWNER_ROLE, ADMIN_ROLE) if caller.user == OWNER_ROLE else (caller.user,):
+            action = f"dsql:{action_for(role)}"
+            if any(not each.allows and each.applies(action, self.arn, context) for each in policy or ()):
+                return AccessDenied("the cluster's policy denies the login")
         return None
 
     def verify(self, caller: Caller, text: str, roles: Roles) -> Credential:
@@ -78,23 +87,31 @@ class IamLogin:
 
         The credential counts as revoked as soon as the same login would be refused for any reason but expiry.
         """
+        host = text.partition("/")[0].partition(":")[0].lower()
+        issuer = next((self.at(each) for each in self.peers if each.host_name == host != self.endpoint), self)
         try:
-            token = self.verify_signature(text, self.keys, self.region)
+            token = self.verify_signature(text, self.keys, issuer.region)
         except NotSigned:
             raise AccessDenied("the password is not an IAM token") from None
         except InvalidSignature as error:
             raise AccessDenied(str(error), hint=str(error)) from None
         except AccessKeyError as error:
             raise _misconfigured(error, None) from None
+
+        def authorize() -> None:
+            issuer._authorize(caller, token, roles)
+            if issuer is not self:
+                self._authorize(caller, token._replace(host=self.endpoint), roles)
+
         try:
-            self._authorize(caller, token, roles)
+            authorize()
         except AccessDenied as error:
             logger.info("refused the login of %s as %r: %r", token.key.principal, caller.user, error.reason)
             raise
 
         def is_revoked() -> bool:
             try:
-                self._authorize(caller, token, roles)
+                authorize()
             except AccessDenied:
                 return True
             return False
@@ -119,7 +136,7 @@ class IamLogin:
             hint = f"User: {principal} is not authorized to access this resource"
         if hint is not None:
             raise AccessDenied(hint, principal, hint=hint)
-        if role != ADMIN_ROLE and not roles.is_granted_to(role, principal):
+        if role != ADMIN_ROLE and principal not in roles.iam_principals(role):
             reason = "no AWS IAM GRANT maps the principal to the role"
         elif token.issued_at <= roles.tokens_revoked_until(role, caller.database):
             reason = "the role may not log in, or its tokens were revoked"

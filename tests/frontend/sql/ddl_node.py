@@ -24,6 +24,7 @@ from frontend.evaluation.system_information import (
     LockRow,
     NameMappingRow,
     NodeActivity,
+    PasswordUse,
     PreparedStatementRow,
     SettingRow,
     SlotRow,
@@ -285,6 +286,10 @@ class TestSession:
 
     def replication_slots(self) -> Iterable[SlotRow]:
         return []
+
+    def password_use(self, role: str) -> PasswordUse:
+        """Return what logins would do with a password that SQL sets for a role."""
+        return "accepted"
 
     def access_rules(self) -> Iterable[AccessRuleRow]:
         return []

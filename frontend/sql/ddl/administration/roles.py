@@ -8,7 +8,7 @@ role. The DETAIL of a permission error says what is missing, in PostgreSQL's wor
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
 import msgspec
@@ -95,6 +95,7 @@ def create_role(environment: DdlEnvironment, node: ast.CreateRole) -> str:
         raise SqlError("42710", f'role "{node.name}" already exists')
     if node.kind == "user" and "login" not in fields:
         fields["login"] = True
+    _check_password_use(environment, node.name, fields)
     role = Role(oid=draft.new_oid(), name=node.name, **fields)
     draft.put(role)
     named = {
@@ -159,6 +160,19 @@ def _fields(environment: DdlEnvironment, options: Sequence[Option]) -> _Fields:
     return fields
 
 
+def _check_password_use(environment: DdlEnvironment, name: str, fields: Mapping[str, object]) -> None:
+    """Refuse to change a password that the service manages, and give notice of one that no login can use."""
+    use = environment.context.system.password_use(name) if "password" in fields else None
+    if use == "managed":
+        hint = "Change it with `boreal cluster url NAME --new-password`."
+        raise SqlError("55000", f'the password of role "{name}" is managed by the service', hint=hint)
+    if use == "ignored" and fields["password"]:
+        message = (
+            f'role "{name}" cannot log in with this password: use AWS IAM GRANT and a token, or the profile postgres'
+        )
+        environment.context.notice("00000", message)
+
+
 def _verifier(environment: DdlEnvironment, password: str | list[str] | None) -> str | None:
     """Return the SCRAM verifier to store for a password, or None for a null or empty password.
 
@@ -193,6 +207,7 @@ def alter_role(environment: DdlEnvironment, node: ast.AlterRole) -> str:
     role = names.resolve_role(environment, node.role)
     members = [name for option in node.options if isinstance(option.value, list) for name in option.value]
     _require_alterable(environment, role, fields, members=bool(members))
+    _check_password_use(environment, role.name, fields)
     if role.oid == BOOTSTRAP_ROLE_OID and fields.get("superuser") is False:
         raise SqlError(
             "0A000",

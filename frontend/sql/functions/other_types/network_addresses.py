@@ -185,7 +185,7 @@ def difference(left: bytes, right: bytes) -> int:
     return result
 
 
-# ── the session's client address ────────────────────────────────────────────────────────────────────────────────────
+# ── the session's addresses ─────────────────────────────────────────────────────────────────────────────────────────
 
 
 @scalar("inet_client_addr()", context=True)
@@ -196,6 +196,16 @@ def client_address(context: Context) -> bytes | None:
 @scalar("inet_client_port()", context=True)
 def client_port(context: Context) -> int | None:
     return context.system.own_login().client_port
+
+
+@scalar("inet_server_addr()", context=True)
+def server_address(context: Context) -> bytes | None:
+    return network.peer_address(context.system.own_login().server_address)
+
+
+@scalar("inet_server_port()", context=True)
+def server_port(context: Context) -> int | None:
+    return context.system.own_login().server_port
 
 
 # ── MAC addresses ───────────────────────────────────────────────────────────────────────────────────────────────────

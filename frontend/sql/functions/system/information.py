@@ -101,11 +101,6 @@ def current_query(context: Context) -> str:
     return context.system.current_query()
 
 
-@scalar("inet_server_addr()", "inet_server_port()")
-def no_address() -> None:
-    """Return NULL, as for a Unix socket: the session does not know which address the client connected to."""
-
-
 @scalar(
     "pg_is_in_recovery()", "pg_jit_available()", "pg_is_other_temp_schema(oid)"
 )  # fmt: skip

@@ -27,11 +27,11 @@ from deploy.control.service.channel import Status
 from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.operations import Caller, Operations
 from deploy.control.service.server import _certificates
+from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ServiceSettings
 from frontend.offload.channel import PICKLE, Channel
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 from frontend.wire.auth.sigv4 import sign_request
-from frontend.wire.tls import load_server_tls
 
 NAME = "a" * 26
 CLUSTER = Cluster(identifier=NAME, account="0" * 12, deletion_protection=False, recovery_days=1)
@@ -140,7 +140,7 @@ async def attack_router(directory: Path, attack: Any) -> None:
     channel.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
     Channel(theirs, PICKLE).offer(Status(None, 0))
     processes = supervisor.Supervisor(settings, store, Mock(fork=lambda _: channel))
-    routing = router.Router(settings, processes, load_server_tls(files.certificate_file, files.key_file))
+    routing = router.Router(settings, processes, ServerCertificates(settings, files))
     with theirs, channel.socket, socket.create_server(("127.0.0.1", 0)) as listening:
         listening.setblocking(False)
         task = asyncio.create_task(routing.run([listening]))
