@@ -33,6 +33,9 @@ ASIDE_NAME = "old"
 LOCAL_GATEWAYS_NAME = "workers"
 """The subdirectory with the sockets and temporary files of local gateways. Each start and stop deletes it."""
 
+LAUNCHER_NAME = "launcher"
+"""The subdirectory that the parent of a local fleet's hosts locks. The first host locks the directory itself."""
+
 DEMO_PREFIX = "boreal-demo-"
 """Begins the name of the temporary data directory of `boreal demo`."""
 
@@ -50,8 +53,8 @@ class DataDirectoryInUse(BorealError):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(f"data directory {directory} is in use by process {holder(directory) or 'unknown'}")
-        drain = shlex.join(["boreal", "drain", "--data", str(directory)])
-        self.next_step = f"Stop that process with Ctrl-C or, if it is a node, `{drain}`. Or use another directory."
+        stop = shlex.join(["boreal", "stop", "--data", str(directory)])
+        self.next_step = f"Stop that process with Ctrl-C or `{stop}`, or use another directory."
 
 
 class UnfinishedDirectory(BorealError):

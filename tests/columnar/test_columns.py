@@ -539,7 +539,7 @@ def test_tpch(oracle_dsn: str) -> None:
 
 @pytest.mark.release
 def test_the_fork_server_of_the_service_does_not_import_duckdb() -> None:
-    program = "import sys, deploy.control.service.fork_server as it; it._preload(); sys.exit('duckdb' in sys.modules)"
+    program = "import sys, deploy.control.service.fork_server as it; it.preload(); sys.exit('duckdb' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
 
 

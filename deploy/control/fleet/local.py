@@ -1,7 +1,8 @@
 """A whole fleet on one machine (`boreal serve --regions`), for development and tests.
 
-The first host runs in this process, in the given directory and on the given ports, so commands and `dsql.env` work as
-for a plain service. The others are child processes with their directories under `hosts/`.
+The command's own process is the launcher. It imports all code and then forks each host, so that they share its memory
+and any of them can be killed. The first host has the given directory and ports, so `dsql.env` works as for a plain
+service. The others have their directories under `hosts/`. All hosts keep their ports, because URLs name them.
 """
 
 from __future__ import annotations
@@ -14,19 +15,24 @@ import random
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 
+import msgspec
 from msgspec.structs import replace
 
 from deploy.control.fleet.host import FleetHost
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
 from deploy.control.fleet.registry import MEMBERS
+from deploy.control.service.fork_server import preload
+from deploy.control.service.local_hosts import FAULTS_NAME, is_serving
 from deploy.control.service.server import prepare_directory, run_service
-from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.settings import ADDRESSES_NAME, ServiceSettings
 from deploy.server.config import ConfigError
-from deploy.server.data_directory import lock
+from deploy.server.data_directory import LAUNCHER_NAME, holder, lock, wait_until_free
 from deploy.server.sandbox.faults import (
     FaultSettings,
     Wan,
@@ -36,18 +42,23 @@ from deploy.server.sandbox.faults import (
     write_delays,
     write_faults,
 )
-from deploy.server.sandbox.local_cluster import parse_wan
+from deploy.server.sandbox.local_cluster import ClusterError, parse_wan
 from journal.durable_files import replace_file
 from journal.errors import BorealError
 from journal.system.linux import exit_with_parent
 
 ADDRESS = "127.0.0.1"
 _PORTS = range(27_000, 32_000)
-"""A host keeps its fleet port, so that must lie below those that the kernel gives to outgoing connections."""
+"""A host keeps its ports, so they must lie below those that the kernel gives to outgoing connections."""
+POLL_SECONDS = 0.1
+WAIT_SECONDS_MAX = 120.0
+_LAYOUT = Path(LAUNCHER_NAME, "hosts.json")
+_REVIVE_NAME = "revive"
+"""A file with this name in a host's directory asks the launcher to start that host."""
 
 
 class FleetFaults:
-    """Writes the `faults_file` of each host on this machine, at first without faults. Hosts are given by index.
+    """Writes the `faults_file` of each host on this machine. Hosts are given by index.
 
     A fault applies to the host's own connections, to the clients that it relays, and to all its nodes.
     """
@@ -56,9 +67,12 @@ class FleetFaults:
         regions = list(dict.fromkeys(host.region for host in hosts))
         self._regions = [regions.index(host.region) for host in hosts]
         self._files = [Path(host.faults_file) for host in hosts]
-        ports = {str(number): host.fleet_port for number, host in enumerate(hosts)}
+        self._ports = {str(number): host.fleet_port for number, host in enumerate(hosts)}
+
+    def reset(self) -> None:
+        """Create the files, without faults or delays."""
         for file in self._files:
-            write_faults(file, FaultSettings(added_ports=ports))
+            write_faults(file, FaultSettings(added_ports=self._ports))
 
     def set_wan(self, wan: Wan) -> None:
         """Set the delays between the regions, which are numbered in the order of their first hosts."""
@@ -88,57 +102,181 @@ class FleetFaults:
             change_faults(file, cut=(), skew_us=0)
 
 
+class LocalFleet:
+    """Injects faults into the local fleet that runs in a directory. A name is that of a region or a zone.
+
+    The constructor and the methods raise ClusterError.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        if holder(directory / LAUNCHER_NAME) is None:
+            raise ClusterError(f"no local fleet is running in {directory}; `boreal serve --regions` starts one")
+        self._hosts = _read_layout(directory)
+        self._faults = FleetFaults(self._hosts)
+
+    def resolve(self, names: Sequence[str]) -> tuple[str, ...]:
+        """Check the names, and return them."""
+        self._named(names)
+        return tuple(names)
+
+    def stopped(self) -> tuple[str, ...]:
+        """Return the zones whose hosts are not running."""
+        return tuple(host.availability_zone for host in self._hosts if holder(host.directory) is None)
+
+    def kill(self, name: str) -> None:
+        """Kill hosts and their nodes with SIGKILL."""
+        running = {host.directory: pid for host in self._named([name]).values() if (pid := holder(host.directory))}
+        if not running:
+            raise ClusterError(f"{name} is not running; `boreal sandbox revive {name}` starts it")
+        for pid in running.values():
+            os.kill(pid, signal.SIGKILL)
+        if not all(wait_until_free(each, WAIT_SECONDS_MAX) for each in running):
+            raise ClusterError(f"{name} has not exited; check the disk and the kernel log (dmesg)")
+
+    def start(self, name: str) -> None:
+        """Ask the launcher to start those of the hosts that are not running."""
+        for host in self._named([name]).values():
+            if holder(host.directory) is None:
+                (host.directory / _REVIVE_NAME).touch()
+
+    def wait_until_ready(self, names: Sequence[str]) -> None:
+        """Wait until the hosts take clients."""
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        while not all(is_serving(host.directory) for host in self._named(names).values()):
+            if time.monotonic() > deadline:
+                raise ClusterError(f"{', '.join(names)} did not start; the output of `boreal serve` has the reason")
+            time.sleep(POLL_SECONDS)
+
+    def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:
+        """Cut the connections from these hosts to all others and, unless `one_way` is set, those to them."""
+        self._faults.partition(self._named(names), inbound=not one_way)
+
+    def drop_inbound(self, names: Sequence[str]) -> None:
+        """Cut the connections from all other hosts to these."""
+        self._faults.partition(self._named(names), outbound=False)
+
+    def skew(self, name: str, skew_us: int) -> None:
+        """Step the wall clocks of the hosts' nodes."""
+        for number in self._named([name]):
+            self._faults.skew(number, skew_us)
+
+    def heal(self) -> None:
+        """Clear all partitions and clock skew."""
+        self._faults.heal()
+
+    def _named(self, names: Sequence[str]) -> dict[int, ServiceSettings]:
+        known = [{host.region, host.availability_zone} for host in self._hosts]
+        for name in set(names).difference(*known):
+            regions, zone = dict.fromkeys(host.region for host in self._hosts), self._hosts[0].availability_zone
+            raise ClusterError(f"there is no region {name}; name one of {', '.join(regions)}, or a zone such as {zone}")
+        return {number: host for number, host in enumerate(self._hosts) if known[number].intersection(names)}
+
+
 def run_local_fleet(
     settings: ServiceSettings,
     regions: Sequence[str],
     zone_count: int,
     wan: str | None,
     announce: Callable[[str], None],
+    report: Callable[[Exception], None],
     *,
     shows_secret: bool,
 ) -> None:
-    """Run one host for each zone of each region, like `run_service`.
+    """Run one host for each zone of each region, like `run_service`. A host that fails passes its error to `report`.
 
-    Raise ConfigError for too few hosts, and ClusterError if `wan` is not valid for `parse_wan`.
+    Raise ConfigError for too few hosts, and ClusterError if `wan` is invalid or a host cannot start.
     """
     if len(regions) * zone_count < MEMBERS:
         raise ConfigError(f"a fleet needs at least {MEMBERS} hosts: name more --regions or --zones")
     delays = parse_wan(wan, len(regions)) if wan else {}
     prepare_directory(settings)
-    with lock(settings.directory):
-        hosts = _layout(settings, regions, zone_count)
-        if delays:
-            hosts = [replace(host, faults_file=str(host.directory / "faults.json")) for host in hosts]
-        first, *others = hosts
-        for extra in {*(first.directory / "hosts").glob("*")} - {host.directory for host in others}:
-            raise ConfigError(
-                f"this fleet also has the host {extra.name}: start it with its earlier --regions and --zones"
-            )
-        if not (first.directory / "hosts").exists():
-            asyncio.run(found(first))
-        for each in others:
-            prepare_directory(each)
-            replace_file(each.fleet_key_file, first.fleet_key_file.read_bytes())
-        if delays:
-            FleetFaults(hosts).set_wan(delays)
-    children = [
-        multiprocessing.get_context("fork").Process(target=_run_host, args=(each, os.getpid())) for each in others
-    ]
-    for child in children:
+    (settings.directory / LAUNCHER_NAME).mkdir(exist_ok=True)
+    with contextlib.ExitStack() as held:
+        with lock(settings.directory):
+            held.enter_context(lock(settings.directory / LAUNCHER_NAME))
+            first, *others = hosts = _layout(settings, regions, zone_count)
+            for extra in {*(first.directory / "hosts").glob("*")} - {host.directory for host in others}:
+                raise ConfigError(
+                    f"this fleet also has the host {extra.name}: start it with its earlier --regions and --zones"
+                )
+            if not (first.directory / "hosts").exists():
+                asyncio.run(found(first))
+            for each in others:
+                prepare_directory(each)
+                replace_file(each.fleet_key_file, first.fleet_key_file.read_bytes())
+            replace_file(first.directory / _LAYOUT, msgspec.json.encode([_place(host) for host in hosts]))
+            faults = FleetFaults(hosts)
+            faults.reset()
+            faults.set_wan(delays)
+        preload()
+        _launch(hosts, announce, report, shows_secret=shows_secret)
+
+
+def _launch(
+    hosts: Sequence[ServiceSettings],
+    announce: Callable[[str], None],
+    report: Callable[[Exception], None],
+    *,
+    shows_secret: bool,
+) -> None:
+    """Run the hosts until SIGTERM or SIGINT, pass SIGHUP on to them, and restart them on request."""
+    launcher, context = os.getpid(), multiprocessing.get_context("fork")
+    messages, sender = context.Pipe(duplex=False)
+    signals = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
+
+    def run(host: ServiceSettings, announces: bool) -> None:
+        exit_with_parent(launcher)
+        os.setsid()  # Ctrl-C is for the launcher
+        for each in signals:
+            signal.signal(each, signal.SIG_DFL)
+        fleet_of = partial(FleetHost, host_count=len(hosts) if announces else 0)
+        try:
+            send = sender.send if announces else lambda _: None
+            run_service(host, send, shows_secret=shows_secret, fleet_of=fleet_of, is_preloaded=True)
+        except (BorealError, OSError) as error:
+            report(error)
+            sys.exit(1)
+
+    def start(host: ServiceSettings, *, announces: bool = False) -> BaseProcess:
+        for name in (ADDRESSES_NAME, _REVIVE_NAME):
+            (host.directory / name).unlink(missing_ok=True)
+        child = context.Process(target=run, args=(host, announces))
         child.start()
-    summary = f"A fleet of {len(hosts)} hosts runs in {', '.join(regions)}; `boreal fleet status` lists them."
+        return child
+
+    received: list[int] = []
+    for each in signals:
+        signal.signal(each, lambda number, _: received.append(number))
+    children, is_ready = [start(host, announces=host is hosts[0]) for host in hosts], False
     try:
-        run_service(
-            first,
-            lambda message: announce(f"{message}\n{summary}"),
-            shows_secret=shows_secret,
-            fleet_of=partial(FleetHost, host_count=len(hosts)),
-        )
+        while (latest := received.pop() if received else None) in (None, signal.SIGHUP):
+            for number, (host, child) in enumerate(zip(hosts, children, strict=True)):
+                if child.is_alive():
+                    if latest and child.pid and is_serving(host.directory):
+                        os.kill(child.pid, signal.SIGHUP)
+                elif not is_ready:
+                    raise ClusterError(f"host {host.availability_zone} could not start; its error is above")
+                elif (host.directory / _REVIVE_NAME).exists():
+                    children[number] = start(host)
+            if messages.poll() and all(is_serving(host.directory) for host in hosts):
+                is_ready = True
+                announce(f"{messages.recv()}\n{_summary(hosts)}")
+            time.sleep(POLL_SECONDS)
     finally:
         for child in children:
             child.terminate()
         for child in children:
-            child.join()
+            child.join(WAIT_SECONDS_MAX)
+            child.kill()
+
+
+def _summary(hosts: Sequence[ServiceSettings]) -> str:
+    ports = {host.region: host.api_port for host in hosts if host.availability_zone == f"{host.region}a"}
+    consoles = "".join(f"  {region}: API and console on port {port}\n" for region, port in ports.items())
+    return (
+        f"\nA fleet of {len(hosts)} hosts is running; `boreal status` lists them.\n{consoles}"
+        f"`boreal sandbox kill {hosts[0].region}` simulates the loss of a region, and `boreal sandbox revive` ends it."
+    )
 
 
 def _free_ports(count: int) -> list[int]:
@@ -155,22 +293,34 @@ def _free_ports(count: int) -> list[int]:
 def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) -> list[ServiceSettings]:
     hosts: list[ServiceSettings] = []
     zones = [(region, region + letter) for region in regions for letter in "abcdef"[:zone_count]]
-    for (region, zone), port in zip(zones, _free_ports(len(zones)), strict=True):
-        host = replace(settings, region=region, availability_zone=zone, fleet_host=ADDRESS, fleet_port=port)
+    earlier = {host.availability_zone: host for host in _read_layout(settings.directory)}
+    taken = {port for host in (settings, *earlier.values()) for port in (host.pg_port, host.api_port, host.fleet_port)}
+    free = list(set(_free_ports(3 * len(zones) + len(taken))) - taken)
+    for region, zone in zones:
+        host = replace(settings, region=region, availability_zone=zone, fleet_host=ADDRESS)
+        directory = settings.directory / "hosts" / zone if hosts else settings.directory
         if hosts:
-            seed, directory = f"{ADDRESS}:{hosts[0].fleet_port}", str(settings.directory / "hosts" / zone)
-            host = replace(host, data_directory=directory, fleet_seeds=(seed,), pg_port=0, api_port=0)
+            host = replace(host, fleet_seeds=(f"{ADDRESS}:{hosts[0].fleet_port}",), pg_port=0, api_port=0)
             host = replace(host, log_level="warning" if host.log_level == "info" else host.log_level)
-        if (host.directory / HOST_FILE_NAME).exists():
-            host = replace(host, fleet_port=read_host(host.directory).port)
+        kept = earlier.get(zone, host)
+        host = replace(
+            host,
+            data_directory=str(directory),
+            faults_file=str(directory / FAULTS_NAME),
+            pg_port=host.pg_port or kept.pg_port or free.pop(),
+            api_port=host.api_port or kept.api_port or free.pop(),
+            fleet_port=read_host(directory).port if (directory / HOST_FILE_NAME).exists() else free.pop(),
+        )
         hosts.append(host)
     return hosts
 
 
-def _run_host(settings: ServiceSettings, parent: int) -> None:
-    exit_with_parent(parent)
-    try:
-        run_service(settings, lambda _: None, shows_secret=False, fleet_of=FleetHost)
-    except (BorealError, OSError) as error:
-        os.kill(parent, signal.SIGTERM)  # it would wait for this host forever
-        sys.exit(f"host {settings.availability_zone} has failed: {error}")
+def _place(host: ServiceSettings) -> dict[str, object]:
+    names = "region", "availability_zone", "data_directory", "faults_file", "pg_port", "api_port", "fleet_port"
+    return {name: getattr(host, name) for name in names}
+
+
+def _read_layout(directory: Path) -> list[ServiceSettings]:
+    """Return the hosts of the latest start, with only the settings of `_place`."""
+    file = directory / _LAYOUT
+    return msgspec.json.decode(file.read_bytes(), type=list[ServiceSettings]) if file.exists() else []

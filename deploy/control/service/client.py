@@ -15,9 +15,9 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
+from deploy.control.service.local_hosts import is_serving, surviving_host
 from deploy.control.service.model import OPERATIONS
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
-from deploy.server.data_directory import holder
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.iam import action_for
 from frontend.wire.auth.policies import InvalidPolicy
@@ -99,14 +99,14 @@ class ServiceClient:
     @classmethod
     def _in_directory(cls, directory: Path) -> ServiceClient:
         """Use the key that AWS_ACCESS_KEY_ID names if it is the service's, or else its oldest unrestricted key."""
-        if not directory.is_dir() or holder(directory) is None or not (directory / ADDRESSES_NAME).exists():
+        if not is_serving(directory := surviving_host(directory)):
             raise ServiceError(f"no service is running in {directory}", _START_HINT)
         addresses = msgspec.json.decode((directory / ADDRESSES_NAME).read_bytes(), type=Addresses)
         keys = AccessKeys(directory / ACCESS_KEYS_NAME).all()
         named = [key for key in keys if key.id == _variable("AWS_ACCESS_KEY_ID")]
         for key in named or [key for key in keys if key.revoked_at is None and {"*", "dsql:*"} & set(key.actions)]:
             return cls(addresses, key.id, key.secret)
-        create = shlex.join(["boreal", "access-key", "create", "NAME", "--data", str(directory)])
+        create = shlex.join(["boreal", "auth", "access-key", "create", "NAME", "--data", str(directory)])
         raise ServiceError(f"{directory} has no access key for dsql:*", f"Create one with `{create}`.")
 
     def in_region(self, region: str | None) -> ServiceClient:

@@ -40,6 +40,7 @@ HEALTHY_SECONDS = 10.0
 """A process that has been ready for this long ends a series of failures."""
 
 _MODULES = (
+    "deploy.control.service.cluster_process",
     "deploy.server.node.gateway_sql",
     "deploy.server.node.http",
     "deploy.server.admin.handlers",
@@ -144,11 +145,19 @@ def _lock(data: Path) -> None:
 
 
 class ForkServer:
-    """The service's handle on the fork server. The constructor starts it, and must run in the main thread."""
+    """The service's handle on the fork server. The constructor starts it, and must run in the main thread.
 
-    def __init__(self, environment: dict[str, str] | None = None) -> None:
+    Args:
+        is_preloaded: This process has called `preload`, has no thread or event loop yet, and isolates no accounts. The
+            fork server is then a fork of it, and shares its memory.
+    """
+
+    def __init__(self, environment: dict[str, str] | None = None, *, is_preloaded: bool = False) -> None:
         self._environment = environment
-        self._spawn()
+        if is_preloaded:
+            self._process = ChildProcess.fork(_run_forked)
+        else:
+            self._spawn()
 
     def _spawn(self) -> None:
         self._process = ChildProcess.spawn(PICKLE, __name__, os.getpid(), environment=self._environment)
@@ -179,15 +188,26 @@ class ForkServer:
 
 def main(service: int) -> None:
     """Fork a process for each socket from the parent process `service`, for as long as that lives."""
+    from journal.system.linux import exit_with_parent
+
+    exit_with_parent(service)
     gc.disable()
+    preload()
+    _fork_clusters(Channel.to_parent(PICKLE))
+
+
+def _run_forked(orders: Channel) -> NoReturn:
+    os.setsid()  # Ctrl-C is for the service, which ends its clusters in order
+    _fork_clusters(orders)
+    os._exit(0)
+
+
+def _fork_clusters(orders: Channel) -> None:
     from deploy.control.service.cluster_process import run_cluster
     from journal.system.linux import allow_inspection, exit_with_parent
 
-    exit_with_parent(service)
-    _preload()
-    gc.freeze()  # a collection in a cluster would otherwise copy the shared pages
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the clusters
-    orders, pid = Channel.to_parent(PICKLE), os.getpid()
+    pid = os.getpid()
     orders.offer(Forked(pid))
 
     def child(end: socket.socket) -> NoReturn:
@@ -220,7 +240,7 @@ def main(service: int) -> None:
                 print(f"could not fork a node: {error}", file=sys.stderr)
 
 
-def _preload() -> None:
+def preload() -> None:
     """Import what a node loads on demand, so that all clusters share it."""
     names = list(_MODULES)
     for package in _PACKAGES:
@@ -230,3 +250,4 @@ def _preload() -> None:
     for name in names:
         with contextlib.suppress(ModuleNotFoundError):  # it needs an extra, which the node reports on first use
             importlib.import_module(name)
+    gc.freeze()  # a collection in a cluster would otherwise copy the shared pages

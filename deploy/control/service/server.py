@@ -93,6 +93,7 @@ def run_service(
     *,
     shows_secret: bool,
     fleet_of: FleetFactory | None = None,
+    is_preloaded: bool = False,
 ) -> None:
     """Run the service in this process until SIGTERM or SIGINT, and then drain it.
 
@@ -100,6 +101,7 @@ def run_service(
         announce: Receives the start-up message once clients can connect.
         shows_secret: Include the secret of the access key in that message.
         fleet_of: Makes the service a host of a fleet.
+        is_preloaded: See `ForkServer`.
 
     Raises:
         BorealError, OSError: The service cannot start; for example, its directory or a port is in use.
@@ -110,7 +112,7 @@ def run_service(
     system.raise_file_limit()
     logs.configure(settings.log_level, settings.log_format)
     environment = public_environment() if settings.isolate_accounts else None
-    with lock(settings.directory), contextlib.closing(ForkServer(environment)) as forks:
+    with lock(settings.directory), contextlib.closing(ForkServer(environment, is_preloaded=is_preloaded)) as forks:
         asyncio.run(_serve(settings, forks, fleet_of, announce, shows_secret=shows_secret))
 
 

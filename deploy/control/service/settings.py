@@ -134,7 +134,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             load must be low before it loses one.
         storage_node_bytes: A cluster in a fleet gets two storage nodes per region at this size, and another for each
             further half of it.
-        faults_file: For testing. As for a node, but it applies to a host of a fleet and to all its nodes. `--wan`
+        faults_file: For testing. As for a node, but it applies to a host of a fleet and to all its nodes. `--regions`
             sets it.
     """
 

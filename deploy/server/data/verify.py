@@ -139,8 +139,8 @@ class RangesReport:
             lines.append("To learn which replica is wrong, add --backup TARGET.")
         if self.has_wrong:
             lines.append(
-                "To replace a wrong replica, stop its node, delete the range's directory (`boreal data verify` on that node "
-                'names it), and start the node. See "Verifying ranges" in docs/guides/backups.md.'
+                "To replace a wrong replica, stop its node, delete the range's directory (`boreal data verify` on that "
+                'node names it), and start the node. See "Verifying ranges" in docs/guides/backups.md.'
             )
         return "\n".join([*lines, *(_integrity_lines(self.integrity) if self.integrity is not None else ())])
 

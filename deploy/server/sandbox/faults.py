@@ -183,7 +183,7 @@ class Faults:
             seen = None
         if seen == self._seen:
             return
-        self._seen = seen
+        seen_before, self._seen = self._seen, seen
         try:
             self.settings = read_faults(self._file)
         except (OSError, msgspec.MsgspecError) as error:
@@ -191,7 +191,7 @@ class Faults:
         else:
             fields = msgspec.structs.asdict(self.settings)
             active = {name: value for name, value in fields.items() if value and name != "added_ports"}
-            level = logging.WARNING if active.keys() - _TOPOLOGY else logging.INFO
+            level = logging.WARNING if active.keys() - _TOPOLOGY else logging.INFO if seen_before else logging.DEBUG
             logger.log(level, "active faults: %s", active or "none")
 
 

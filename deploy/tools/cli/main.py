@@ -36,7 +36,7 @@ from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
 from deploy.tools.cli.branch import branch
 from deploy.tools.cli.debug import debug
-from deploy.tools.cli.discovery import admin_directory, running_directory
+from deploy.tools.cli.discovery import NODE_DIRECTORY, admin_directory, running_directory
 from deploy.tools.cli.errors import (
     CommandError,
     NumberRange,
@@ -55,6 +55,7 @@ from deploy.tools.cli.key import key as key_commands
 from deploy.tools.cli.mcp import mcp
 from deploy.tools.cli.node import member, storage
 from deploy.tools.cli.options import directory_option, file_option, json_option, option, seconds_option
+from deploy.tools.cli.remembered import recall, remember
 from deploy.tools.cli.sandbox import sandbox
 from deploy.tools.cli.serve import serve
 from deploy.tools.cli.service import cluster, service
@@ -135,11 +136,11 @@ _http_port = click.option(
 @click.option("--workers", type=int, hidden=True)
 @click.option("--kms-key", metavar="URI", help="Encrypt the data directory with this AWS KMS, Vault or file key.")
 @file_option("--config", "config_file", help="TOML configuration file.")
-def start(config_file: Path | None, **flags: Any) -> None:
+def start(**given: Any) -> None:
     """Start a node in the foreground.
 
     SIGTERM or Ctrl-C stops the node after its open transactions have finished. SIGHUP reloads certificates and access
-    rules.
+    rules. Without --config and encryption, the data directory remembers these options for the next start.
 
     \b
     Exit status:
@@ -150,7 +151,15 @@ def start(config_file: Path | None, **flags: Any) -> None:
       4  another failure; start the node again
       5  the KMS key is inaccessible; start the node again when it is back
     """
-    _serve(configuration.load(config_file, os.environ, flags))
+    options = recall(given, str(NODE_DIRECTORY))
+    config = configuration.load(given["config_file"], os.environ, options | {"config_file": None})
+
+    async def prepare(_: Node) -> str:
+        if not config.encryption.kms_key:  # the next start could not read the file before it has unlocked the directory
+            remember(options, Path(config.node.data_directory))
+        return ""
+
+    _serve(config, prepare)
 
 
 @main.command()

@@ -10,7 +10,9 @@ from typing import Any
 import click
 
 from deploy.server.config import load_settings
+from deploy.tools.cli.errors import print_error
 from deploy.tools.cli.options import file_option, seconds_option, wan_option
+from deploy.tools.cli.remembered import recall, remember
 from journal.system import require_linux
 
 
@@ -30,10 +32,12 @@ from journal.system import require_linux
 @click.option("--regions", metavar="NAME,...", help="Run a whole fleet with these regions on this machine.")
 @click.option("--zones", type=click.IntRange(1, 6), metavar="N", help="With --regions: hosts per region [default: 3].")
 @wan_option
-def serve(config_file: Path | None, regions: str | None, zones: int | None, wan: str | None, **flags: Any) -> None:
+def serve(**given: Any) -> None:
     """Run many clusters behind Aurora DSQL's API, in the foreground.
 
     A cluster runs only while it is in use. It is a single node, or has three members if the service is part of a fleet.
+
+    The directory remembers these options for the next start.
 
     SIGTERM or Ctrl-C stops the service after open transactions have finished. SIGHUP renews the certificates.
 
@@ -42,24 +46,33 @@ def serve(config_file: Path | None, regions: str | None, zones: int | None, wan:
     require_linux("`boreal serve`")
     from deploy.control.service.settings import ServiceSettings
 
-    settings = load_settings(ServiceSettings, config_file, os.environ, flags)
+    options = recall(given, ServiceSettings().data_directory)
+    flags = dict(options)
+    config_file, regions, zones, wan = (flags.pop(name) for name in ("config_file", "regions", "zones", "wan"))
+    settings = load_settings(ServiceSettings, config_file and Path(config_file), os.environ, flags)
     from deploy.control.service.server import run_service
+
+    def announce(message: str) -> None:
+        remember(options, settings.directory)
+        click.echo(message)
 
     shows_secret = sys.stdout.isatty()
     if regions is not None:
         from deploy.control.fleet.local import run_local_fleet
 
-        if flags["region"] or settings.fleet_host:
+        if given["region"] or settings.fleet_host:
             raise click.UsageError("--regions cannot be combined with --region or the setting fleet_host")
         if settings.isolate_accounts:
             raise click.UsageError("--regions cannot be combined with the setting isolate_accounts")
         names = [load_settings(ServiceSettings, None, {}, {"region": each}).region for each in regions.split(",")]
-        run_local_fleet(settings, list(dict.fromkeys(names)), zones or 3, wan, click.echo, shows_secret=shows_secret)
+        run_local_fleet(
+            settings, list(dict.fromkeys(names)), zones or 3, wan, announce, print_error, shows_secret=shows_secret
+        )
     elif zones is not None or wan is not None:
         raise click.UsageError(f"{'--zones' if zones else '--wan'} requires --regions")
     elif settings.fleet_host:
         from deploy.control.fleet.host import FleetHost
 
-        run_service(settings, click.echo, shows_secret=shows_secret, fleet_of=FleetHost)
+        run_service(settings, announce, shows_secret=shows_secret, fleet_of=FleetHost)
     else:
-        run_service(settings, click.echo, shows_secret=shows_secret)
+        run_service(settings, announce, shows_secret=shows_secret)

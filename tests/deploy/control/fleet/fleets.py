@@ -66,6 +66,7 @@ class Fleet:
             lines = [f"{name} = {msgspec.json.encode(value).decode()}\n" for name, value in own.items()]
             self.config(number).write_text("".join(lines))
         self.faults = FleetFaults(hosts)
+        self.faults.reset()
         self.faults.set_wan(parse_wan(wan, region_count) if wan else SMALL_WAN)
         boreal("fleet", "init", "--config", self.config(0))
         self._key = (self.data(0) / "fleet.key").read_bytes()
