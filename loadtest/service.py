@@ -146,7 +146,7 @@ class Service:
             "dbname": "postgres",
             "password": self.api.generate_db_connect_admin_auth_token(host, region),
             "sslmode": "verify-full",
-            "sslrootcert": self.variables["PGSSLROOTCERT"],
+            "sslrootcert": self.variables["DSQL_PGSSLROOTCERT"],
         }
 
     def connect(self, cluster: str, **options: Any) -> psycopg.Connection[tuple[Any, ...]]:

@@ -70,12 +70,15 @@ def publish(variables: Mapping[str, str], directory: Path, *, shows_secret: bool
         OSError: The file cannot be written.
     """
     file = directory.absolute() / FILE_NAME
-    lookup = _name_lookup_exports() if "CLUSTER_ZONE" in variables else ""
-    replace_file(file, (exports(variables) + lookup).encode(errors="surrogateescape"))
+    if "CLUSTER_ZONE" in variables:  # the others would also apply to the clients of other databases
+        variables = {name: value for name, value in variables.items() if name.startswith(("AWS_", "CLUSTER_"))} | {
+            f"DSQL_{name}": variables[name] for name in ("PGHOSTADDR", "PGPORT", "PGSSLROOTCERT")
+        }
+    replace_file(file, exports(variables).encode(errors="surrogateescape"))
     shown = {name: value for name, value in variables.items() if shows_secret or name != SECRET_VARIABLE}
     omitted = "" if len(shown) == len(variables) else f" and {SECRET_VARIABLE}"
     heading = f"To connect AWS's clients, run `. {shlex.quote(str(file))}`, which sets these{omitted}:"
-    return f"{heading}\n\n{exports(shown)}{lookup}"
+    return f"{heading}\n\n{exports(shown)}"
 
 
 def admin_key(keys: AccessKeys, cluster_arn: str) -> AccessKey | None:
@@ -112,14 +115,12 @@ def publish_for_node(config: Config, port: int, *, shows_secret: bool) -> str:
     )
 
 
-def _name_lookup_exports() -> str:
-    """Return the commands that make Python and Node.js find a service's endpoints, which /etc/hosts cannot list."""
+def name_lookup_variables(inherited: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that make Python and Node.js find a service's endpoints, which /etc/hosts cannot list."""
     folder = Path(__file__).absolute().with_name("name_lookup")
     preload = f"--require {json.dumps(str(folder / 'preload.cjs'), ensure_ascii=False)}"
     additions = ("PYTHONPATH", str(folder), ":"), ("NODE_OPTIONS", preload, " ")
-    return "".join(
-        f'export {name}={shlex.quote(value)}"${{{name}:+{separator}${name}}}"\n' for name, value, separator in additions
-    )
+    return {name: separator.join(filter(None, [value, inherited.get(name)])) for name, value, separator in additions}
 
 
 def _address_of(host: str) -> str:

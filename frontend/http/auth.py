@@ -126,7 +126,7 @@ class Login:
         name, password = basic_credentials(request)
         address = _address(request)
         certificate = request.transport.get_extra_info(CLIENT_CERTIFICATE)
-        user = name or (certificate and common_name(certificate)) or USER
+        user = name or default_user(request)
         endpoint = request.transport.get_extra_info(PEER_ENDPOINT)
         caller = Caller(user, database, address, request.secure, endpoint=endpoint)
         rule = self._admission.rule_for(caller)
@@ -153,6 +153,12 @@ def _refused(request: web.Request, error: SqlError) -> HttpError:
     role = basic_credentials(request)[0] or None
     note_refusal(error, role=role, address=_address(request), method="http")
     return HttpError(_LOGIN_SQLSTATES.get(error.sqlstate, error.sqlstate), error.message, error.hint)
+
+
+def default_user(request: web.Request) -> str:
+    """Return the role of a request that names none."""
+    certificate = request.get_extra_info(CLIENT_CERTIFICATE)
+    return (certificate and common_name(certificate)) or USER
 
 
 def basic_credentials(request: web.Request) -> tuple[str, str | None]:

@@ -21,8 +21,10 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from frontend.errors import SqlError
+from frontend.http.auth import basic_credentials, default_user
 from frontend.http.connections import CONNECTIONS
-from frontend.http.sql_request import Script, login_messages, parse_script
+from frontend.http.errors import HttpError
+from frontend.http.sql_request import Script, login_messages, parse_script, startup_messages
 from frontend.http.sql_results import ReplyReader, Result, ServerError, SqlLimits
 from frontend.http.tunnel import Tunnel
 from frontend.session.state.runner import RETRY_SECONDS_MAX
@@ -68,6 +70,8 @@ class SqlEndpoint:
         answer: object
         try:
             answer, status = await _Request(request, self._listener(), self._limits).run(), 200
+        except HttpError as error:
+            return error.response()
         except ServerError as error:
             answer, status = error.fields, 400  # the driver reads the fields of an error only with this status
         except SqlError as error:
@@ -140,7 +144,14 @@ class _Request:
             raise SqlError("08006", "the client has disconnected")
         self._request = request
         self._limits = limits
-        self._login = login_messages(request.headers)
+        if "Neon-Connection-String" in request.headers:
+            self._login = login_messages(request.headers)
+        else:
+            user, password = basic_credentials(request)
+            database = request.query.get("database", "postgres")
+            self._login = startup_messages(
+                {"user": user or default_user(request), "database": database}, password or ""
+            )
         self._tunnel = Tunnel(listener, request)
         self._replies = ReplyReader(self._tunnel, limits)
         self._is_committing = False

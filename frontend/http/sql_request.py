@@ -82,7 +82,7 @@ def login_messages(headers: Mapping[str, str]) -> tuple[bytes, bytes]:
     """Return the StartupMessage and the PasswordMessage for a request. A bearer token replaces the password.
 
     Raises:
-        SqlError: 22023 if the connection string or the Authorization header is missing or malformed.
+        SqlError: 22023 if the connection string or the Authorization header is malformed.
     """
     try:
         url = urlsplit(headers.get("Neon-Connection-String", ""))
@@ -90,7 +90,7 @@ def login_messages(headers: Mapping[str, str]) -> tuple[bytes, bytes]:
         url = urlsplit("")
     if url.scheme not in ("postgres", "postgresql") or not url.username:
         hint = "Send a header such as Neon-Connection-String: postgresql://ROLE:PASSWORD@HOST/DATABASE"
-        raise SqlError("22023", "the header Neon-Connection-String is missing or malformed", hint=hint)
+        raise SqlError("22023", "the header Neon-Connection-String is malformed", hint=hint)
     password = unquote(url.password or "")
     if "Authorization" in headers:
         scheme, _, password = headers["Authorization"].partition(" ")
@@ -98,7 +98,12 @@ def login_messages(headers: Mapping[str, str]) -> tuple[bytes, bytes]:
             hint = "Put the password in the header Neon-Connection-String."
             raise SqlError("22023", "the Authorization header must contain a bearer token", hint=hint)
     parameters = {name: value for name, value in parse_qsl(url.query) if not name.startswith(_TRANSPORT_PARAMETERS)}
-    parameters |= {"user": unquote(url.username), "database": unquote(url.path[1:]), "client_encoding": "UTF8"}
+    return startup_messages(parameters | {"user": unquote(url.username), "database": unquote(url.path[1:])}, password)
+
+
+def startup_messages(parameters: Mapping[str, str], password: str) -> tuple[bytes, bytes]:
+    """Return a StartupMessage and a PasswordMessage. Raise SqlError if they cannot hold these values."""
+    parameters = {**parameters, "client_encoding": "UTF8"}
     packet = _INT32(PROTOCOL_VERSION) + b"".join([_string(part) for pair in parameters.items() for part in pair])
     if len(packet) >= STARTUP_BYTES_MAX:
         raise SqlError("22023", f"the connection parameters are longer than {STARTUP_BYTES_MAX} bytes")

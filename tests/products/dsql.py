@@ -20,6 +20,7 @@ from pathlib import Path
 
 import certifi
 
+from deploy.control.service.client import ServiceClient
 from deploy.server.client_environment import FILE_NAME, SECRET_VARIABLE
 from frontend.wire.auth.access_keys import AccessKeys
 from loadtest.service import sourced
@@ -65,8 +66,9 @@ def _serving(target: str, directory: Path) -> Iterator[tuple[Path, str]]:
 
 def _published(data: Path) -> dict[str, str]:
     variables = sourced(data / FILE_NAME)
-    is_service = "CLUSTER_ZONE" in variables
-    return {name: value for name, value in variables.items() if is_service or not name.startswith("PG")}
+    if "CLUSTER_ZONE" in variables:
+        return ServiceClient.find(data).variables()
+    return {name: value for name, value in variables.items() if not name.startswith("PG")}
 
 
 def main(name: str, target: str) -> None:
@@ -79,7 +81,7 @@ def main(name: str, target: str) -> None:
         del os.environ[variable]
     with tempfile.TemporaryDirectory() as scratch, _serving(target, Path(scratch)) as (data, endpoint):
         hosts = Path(scratch, "hosts")
-        hosts.write_text(f"127.0.0.1 localhost {'' if target == 'serve' else endpoint}\n")  # dsql.env must suffice
+        hosts.write_text(f"127.0.0.1 localhost {'' if target == 'serve' else endpoint}\n")  # the hooks must suffice
         subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
         [key] = AccessKeys(data / "access-keys.json").all()
         variables = {**_published(data), "CLUSTER_ENDPOINT": endpoint, "CALLER_ARN": key.principal, "TARGET": target}

@@ -124,6 +124,12 @@ class Links:
         """Check whether a host is up, and its member of a placement is not known to fail."""
         return self.is_up(name) and placement.key not in self.present[name].failing
 
+    def has_quorum(self, placement: Placement) -> bool:
+        """Check whether this host reaches a majority of a journal's votes. A standby counts for its voter."""
+        members = [node for node in placement.nodes if node.state != "joining" and node.host in self.present]
+        votes = {node.slot if node.slot in placement.standby_slots else node for node in members}
+        return 2 * len(votes) > len(placement.voters)
+
     def announce(self, **fields: Any) -> None:
         """Change this host's presence."""
         own = msgspec.structs.replace(self.present[self.name], **fields)

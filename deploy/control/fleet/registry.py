@@ -95,7 +95,7 @@ class Registry:
         hosts = [node.host for node in placement.nodes if node.identifier == cluster.identifier]
         loads = [self._loads.by_host.get(host, {}).get(cluster.identifier) for host in hosts]
         sizes = [load.size_bytes for load in loads if load is not None]
-        is_available = any(self._links.can_run(host, placement) for host in hosts)
+        is_available = self._links.has_quorum(placement) and any(self._links.can_run(host, placement) for host in hosts)
         return Condition(is_available, bool(sizes), max(sizes, default=None))
 
     def get(self, identifier: str) -> Cluster | None:

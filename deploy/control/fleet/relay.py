@@ -120,6 +120,17 @@ class Relay:
                 refusal = error
         raise refusal
 
+    def refusal(self, identifier: str) -> SqlError | None:
+        """Return an error unless this host reaches a majority of a cluster's votes. This wakes nothing."""
+        if (cluster := self._state.clusters.get(identifier)) is None:
+            return self._supervisor.refusal(identifier)
+        if not cluster.takes_clients:
+            return not_active(self._settings, cluster)
+        if self._links.is_up(self._links.name) and self._links.has_quorum(self._state.placements[cluster.placement]):
+            return None
+        message = "unable to accept connection, this host is stopping or cannot reach a quorum of the cluster"
+        return SqlError("57P03", message, hint="Use another host, or check the hosts with `boreal status`.")
+
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass a CancelRequest to all hosts, because it does not name its cluster."""
         self._supervisor.cancel(process_id, secret)

@@ -2,8 +2,8 @@
 
     request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
 
-Every request but those for `console.py` and `metrics.py` takes this path, including one for an unknown URL, so an
-unauthenticated caller learns nothing and every refusal is audited.
+Every request but those for `console.py`, `metrics.py` and `/ready` takes this path, including one for an unknown URL,
+so an unauthenticated caller learns nothing and every refusal is audited.
 """
 
 from __future__ import annotations
@@ -80,6 +80,7 @@ async def serve_api(
     connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
     application.router.add_routes([*console.routes, *routes])
+    application.router.add_get("/ready/{identifier:[a-z0-9]{26}}", partial(_ready, supervisor))
     application.on_shutdown.append(console.close)
     for name, (method, path, _) in ALL_OPERATIONS.items():
         application.router.add_route(method, path, partial(handler.handle, name))
@@ -99,6 +100,12 @@ async def serve_api(
             )
             closing.callback(listener.close)
         yield connections
+
+
+async def _ready(destinations: Destinations, request: web.Request) -> web.Response:
+    """Answer a load balancer's health check. The PostgreSQL port reveals as much to a client without a login."""
+    refusal = destinations.refusal(request.match_info["identifier"])
+    return web.Response(text="ready\n") if refusal is None else web.Response(status=503, text=f"{refusal.message}\n")
 
 
 class _Handler:

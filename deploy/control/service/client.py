@@ -6,6 +6,7 @@ import http.client
 import os
 import re
 import shlex
+import socket
 import ssl
 from contextlib import closing
 from dataclasses import dataclass, field, replace
@@ -16,8 +17,10 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from deploy.control.service.local_hosts import is_serving, surviving_host
-from deploy.control.service.model import ALL_OPERATIONS
+from deploy.control.service.model import ALL_OPERATIONS, OPERATIONS
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
+from deploy.server import client_environment
+from deploy.server.certificates import LocalTls
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.iam import action_for
 from frontend.wire.auth.policies import InvalidPolicy
@@ -36,14 +39,19 @@ _CA_HINT = "Name the service's tls/ca.pem in AWS_CA_BUNDLE, and use a host name 
 _HINTS_BY_PHRASE = {
     "has deletion protection": "Add --force to turn it off and delete the cluster.",
     "bypassPolicyLockoutSafetyCheck": "Correct the policy, or add --allow-lockout.",
+    "a single-region cluster needs": "Use `boreal cluster create NAME --multi-region`.",
+    "needs hosts in three regions": "`boreal serve --regions us-east-1,us-east-2,us-west-2` starts such a fleet.",
+    "choose from": "Repeat the command with one of these regions.",
+    "already exists": "Choose another name, or print its URL with `boreal cluster url NAME`.",
+    "cannot be shown": "It is still valid. `boreal cluster url NAME --new-password` replaces it.",
     "has no stream": "`boreal service list-streams` shows the streams of a cluster.",
     "has no policy": "`boreal service put-cluster-policy` gives it one.",
     "unsupported policy": InvalidPolicy.next_step,
 }
 _HINTS = {
     403: _KEY_HINT,
-    404: "`boreal service list-clusters` shows the clusters of your account. For another region, add --region.",
-    409: "Look at the cluster with `boreal service get-cluster`, and try again.",
+    404: "`boreal cluster list` shows the clusters of your account.",
+    409: "Look at the cluster with `boreal cluster show`, and try again.",
     500: "Check the log of `boreal serve`.",
 }
 
@@ -82,14 +90,18 @@ class ServiceClient:
         url = _variable("AWS_ENDPOINT_URL_DSQL")
         if directory is not None or not url:
             return cls._in_directory(directory or Path(ServiceSettings().data_directory))
-        key_id, secret, port = _variable("AWS_ACCESS_KEY_ID"), _variable("AWS_SECRET_ACCESS_KEY"), _variable("PGPORT")
+        key_id, secret, port = (
+            _variable("AWS_ACCESS_KEY_ID"),
+            _variable("AWS_SECRET_ACCESS_KEY"),
+            _variable("DSQL_PGPORT", "PGPORT"),
+        )
         if not key_id or not secret:
             raise ServiceError("AWS_ENDPOINT_URL_DSQL is set, but there is no access key", _KEY_HINT)
-        ca_file = _variable("PGSSLROOTCERT", "AWS_CA_BUNDLE", "SSL_CERT_FILE")
+        ca_file = _variable("DSQL_PGSSLROOTCERT", "PGSSLROOTCERT", "AWS_CA_BUNDLE", "SSL_CERT_FILE")
         addresses = Addresses(
             api_url=url,
             region=_variable("AWS_REGION", "AWS_DEFAULT_REGION") or ServiceSettings().region,
-            pg_address=_variable("PGHOSTADDR"),
+            pg_address=_variable("DSQL_PGHOSTADDR", "PGHOSTADDR"),
             pg_port=int(port) if port.isdecimal() else ServiceSettings().pg_port,
             ca_file="" if ca_file == "system" else ca_file,
             zone=_variable("CLUSTER_ZONE"),
@@ -116,7 +128,7 @@ class ServiceClient:
         zone = self.addresses.zone.replace(f"dsql.{self.addresses.region}.", f"dsql.{region}.", 1)
         return replace(self, addresses=msgspec.structs.replace(self.addresses, region=region, zone=zone))
 
-    def call(self, name: str, **members: object) -> dict[str, Any]:
+    def call(self, name: str, /, **members: object) -> dict[str, Any]:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
         method, template, _ = ALL_OPERATIONS[name]
         given = {member: value for member, value in members.items() if value is not None}
@@ -143,10 +155,55 @@ class ServiceClient:
         if response.status != 200:
             code = response.getheader("x-amzn-ErrorType", "")
             hint = _HINTS.get(response.status, "docs/reference/api.md describes each operation and its limits.")
-            message = f"{code}: {content.get('message')}"
+            message = f"{code}: {content.get('message')}" if name in OPERATIONS else str(content.get("message"))
             hint = next((text for phrase, text in _HINTS_BY_PHRASE.items() if phrase in message), hint)
             raise ServiceError(message, hint, code)
         return content
+
+    def clusters(self, operation: str = "ListNamedClusters") -> list[dict[str, Any]]:
+        """Return the clusters on all pages of a listing. Raise ServiceError."""
+        pages = [self.call(operation)]
+        while "nextToken" in pages[-1]:
+            pages.append(self.call(operation, nextToken=pages[-1]["nextToken"]))
+        return [cluster for page in pages for cluster in page["clusters"]]
+
+    def locate(self, name: str, region: str | None = None) -> tuple[ServiceClient, str]:
+        """Return a client for a cluster's region, and its ID there. An endpoint or an ARN is returned as it is.
+
+        Without `region`, a name stands for the peer in this client's region if there is one. Raises ServiceError.
+        """
+        is_id = re.fullmatch("[a-z0-9]{26}", name)
+        if region_of(name) or (is_id and region):
+            return self.in_region(region_of(name) or region), name
+        try:
+            peers = self.call("GetNamedCluster", name=name)["regions"]
+        except ServiceError as error:
+            if is_id and error.code:  # the key may only log in, or belong to another account
+                return self, name
+            raise
+        if region not in (None, *(regions := [each["region"] for each in peers])):
+            raise ServiceError(f"cluster {name} is not in {region}", f"Use --region {' or '.join(regions)}.")
+        wanted = region or self.addresses.region
+        peer = min(peers, key=lambda each: (each["identifier"] != name, each["region"] != wanted))
+        return self.in_region(peer["region"]), peer["identifier"]
+
+    def variables(self) -> dict[str, str]:
+        """Return the environment variables with which a program reaches the API and the endpoints without DNS."""
+        found = self.addresses
+        if not (found.pg_address and Path(found.ca_file).name == LocalTls.of(Path()).ca_file.name):
+            raise ServiceError("the service's address or CA is not known", "Load its dsql.env, or add --data DIR.")
+        tls = LocalTls.of(Path(found.ca_file).parent)
+        return {
+            **client_environment.client_variables(
+                key=None, region=found.region, host=found.pg_address, port=found.pg_port, tls=tls
+            ),
+            **client_environment.name_lookup_variables(os.environ),
+            **({"AWS_CA_BUNDLE": str(tls.bundle_file)} if found.api_url.startswith("https") else {}),
+            "AWS_ACCESS_KEY_ID": self.key_id,
+            "AWS_SECRET_ACCESS_KEY": self.secret,
+            "AWS_ENDPOINT_URL_DSQL": found.api_url,
+            "CLUSTER_ZONE": found.zone,
+        }
 
     def endpoint(self, name: str) -> str:
         """Return the host name of a cluster, even if the key may only log in. Raise ServiceError."""
@@ -169,7 +226,11 @@ class ServiceClient:
         if parts.scheme != "https":
             raise ValueError("the URL must start with http:// or https://")
         context = ssl.create_default_context(cafile=self.api_ca_file or self.addresses.ca_file or None)
-        return http.client.HTTPSConnection(parts.netloc, timeout=SECONDS_MAX, context=context)
+        connection = http.client.HTTPSConnection(parts.netloc, timeout=SECONDS_MAX, context=context)
+        if connection.host.startswith("api.dsql.") and self.addresses.pg_address:  # it may have no DNS entry
+            plain = socket.create_connection((self.addresses.pg_address, connection.port), SECONDS_MAX)
+            connection.sock = context.wrap_socket(plain, server_hostname=connection.host)
+        return connection
 
 
 def cluster_id(name: str) -> str:

@@ -9,6 +9,7 @@ The owner's password is not stored. It is derived from the service's secret and 
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Callable, Collection
 from typing import NamedTuple, Protocol
@@ -40,7 +41,7 @@ Group = list[Cluster]
 
 
 class Condition(NamedTuple):
-    """Whether a cluster has a working host and a process in its own region, and its size if a node reports that."""
+    """Whether a cluster can commit and has a process in its own region, and its size if a node reports that."""
 
     is_available: bool
     is_awake: bool
@@ -137,10 +138,10 @@ class NamedClusters:
             caller.require(action, self._arn(each), each.policy)
 
     def _named(self, name: str, caller: Caller) -> list[Group]:
-        """Return the groups with this ID or else this name, so that no tag can redirect an ID."""
-        own = self._own(caller)
-        found = [each for each in own if each.identifier == name]
-        groups = map(self._group, found or [each for each in own if each.tags.get(NAME_TAG) == name])
+        """Return the groups with this ID or name. No tag can stand for an ID."""
+        is_id = re.fullmatch("[a-z0-9]{26}", name)
+        found = [each for each in self._own(caller) if name == (each.identifier if is_id else each.tags.get(NAME_TAG))]
+        groups = map(self._group, found)
         return list({group[0].identifier: group for group in groups}.values())
 
     def _find(self, name: str, action: str, caller: Caller) -> Group:

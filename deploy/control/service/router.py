@@ -239,7 +239,7 @@ class Router:
         hint = "Use sslmode=require, or the URL from `boreal cluster url NAME`."
         refusal = SqlError("08P01", "unable to accept connection, SSL is mandatory", hint=hint)
         try:
-            if parse_address(client.address).is_loopback and (identifier := _named_cluster(packet, ())):
+            if parse_address(client.address).is_loopback and (identifier := self._named_cluster(packet, ())):
                 self._pending.leave(connection)
                 await self._hand_over(identifier, connection.socket, replace(client, received=connection.since(packet)))
                 return
@@ -255,7 +255,7 @@ class Router:
             return
         packet = await connection.packet()
         try:
-            if refusal.sqlstate in _NO_CLUSTER and (identifier := _named_cluster(packet, CLUSTER_ID_OPTIONS)):
+            if refusal.sqlstate in _NO_CLUSTER and (identifier := self._named_cluster(packet, CLUSTER_ID_OPTIONS)):
                 client = replace(client, protocol="plain", received=connection.since(packet), end_point=tls.end_point)
                 await self._relay(identifier, connection, client)
                 return
@@ -309,15 +309,16 @@ class Router:
         elif len(packet) == _CANCEL.size:
             self._supervisor.cancel(*_CANCEL.unpack(packet)[1:])
 
-
-def _named_cluster(packet: bytes, options: Sequence[str]) -> str:
-    """Return the cluster ID in the `options` or the user name of a StartupMessage, or "". Raise SqlError."""
-    if messages.startup_code(packet) >> 16 != 3:
-        return ""
-    parameters = messages.parse_startup(packet)
-    settings = dict(messages.parse_options(parameters.get("options", ""))) | parameters
-    suffix = re.search(r"\.([a-z0-9]{26})\Z", parameters.get("user", ""))
-    return next((settings[name] for name in options if name in settings), suffix[1] if suffix else "")
+    def _named_cluster(self, packet: bytes, options: Sequence[str]) -> str:
+        """Return the cluster ID in the `options` or the user name of a StartupMessage, or "". Raise SqlError."""
+        if messages.startup_code(packet) >> 16 != 3:
+            return ""
+        parameters = messages.parse_startup(packet)
+        settings = dict(messages.parse_options(parameters.get("options", ""))) | parameters
+        suffix = re.search(r"\.([a-z0-9]{26})\Z", parameters.get("user", ""))
+        if suffix and (refusal := self._supervisor.refusal(suffix[1])):
+            raise refusal  # the driver then tries the next host of its URL
+        return next((settings[name] for name in options if name in settings), suffix[1] if suffix else "")
 
 
 def server_name(hello: bytes) -> str:

@@ -192,7 +192,7 @@ async def _serve(
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         tasks.append(spawn(maintenance.run()))
-        message = _publish(settings, files, shows_secret=shows_secret)
+        message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
         announce(message)
@@ -271,7 +271,7 @@ async def _serve_command(
         writer.close()
 
 
-def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) -> str:
+def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool, is_multi_region: bool) -> str:
     """Create the first access key, write the files through which clients find the service, and return the message."""
     key = admin_key(AccessKeys(settings.access_keys_file), settings.cluster_arn(DEFAULT_ACCOUNT, "*"))
     variables = client_variables(
@@ -294,6 +294,6 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) 
     return (
         f"Boreal is ready: API at {url}, clusters {settings.endpoint('ID')} on {settings.pg_host}:{settings.pg_port}"
         f"   (data in {settings.data_directory})\n\n{publish(variables, settings.directory, shows_secret=shows_secret)}"
-        "\nThen `boreal service create-cluster` or `aws dsql create-cluster` creates a cluster."
-        f"\nSo does the web console at {addresses.api_url}."
+        f"\n`boreal cluster create NAME{' --multi-region' * is_multi_region}` creates a cluster, and prints a URL that "
+        f"needs none of these.\nSo does the web console at {addresses.api_url}."
     )

@@ -155,6 +155,9 @@ class Destinations(Protocol):
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass on a CancelRequest."""
 
+    def refusal(self, identifier: str) -> SqlError | None:
+        """Return the reason why a cluster's clients could not work through this host, or None."""
+
 
 class Supervisor:
     """The processes of all clusters. The constructor schedules the wake-ups that the previous service left behind.
@@ -230,7 +233,7 @@ class Supervisor:
 
     def hold(self, identifiers: frozenset[str]) -> None:
         """Replace the set of nodes that must run for the sake of others. Ignore those that may not run now."""
-        self._held = frozenset(each for each in identifiers if self._refusal(each) is None)
+        self._held = frozenset(each for each in identifiers if self.refusal(each) is None)
         for identifier in self._held - self._clusters.keys():
             self._clusters[identifier] = _Cluster(identifier)
         self._changed()
@@ -242,7 +245,7 @@ class Supervisor:
         """
         with contextlib.suppress(TimeoutError):  # the peer connects again
             async with asyncio.timeout(PEER_SECONDS_MAX):
-                while self._refusal(identifier) is None:
+                while self.refusal(identifier) is None:
                     process = self._clusters[identifier].process if identifier in self._clusters else None
                     if process and process.takes_peers and process.channel.offer(PeerSocket(), peer):
                         return
@@ -261,7 +264,7 @@ class Supervisor:
             SqlError: The cluster does not exist or is not ACTIVE (08004), no room became free for it within
                 `wake_seconds_max` (53300), or it did not start in that time or the service is stopping (57P03).
         """
-        if (refusal := self._refusal(identifier)) is not None:
+        if (refusal := self.refusal(identifier)) is not None:
             raise refusal
         cluster = self._clusters.setdefault(identifier, _Cluster(identifier))
         cluster.caller_count += 1
@@ -347,7 +350,7 @@ class Supervisor:
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _refusal(self, identifier: str) -> SqlError | None:
+    def refusal(self, identifier: str) -> SqlError | None:
         """Return the reason why the cluster must not run, or None."""
         record = self._store.get(identifier)
         if self._is_closed:
@@ -402,7 +405,7 @@ class Supervisor:
                         self._forks.close()  # it is the fork server that hangs
                 times.append(process.kill_at)
                 process.wake(has_caller=cluster.caller_count > 0)
-            elif (refusal := self._refusal(cluster.identifier)) or not (is_needed or cluster.due_at < math.inf):
+            elif (refusal := self.refusal(cluster.identifier)) or not (is_needed or cluster.due_at < math.inf):
                 cluster.answer(refusal)
                 if not cluster.caller_count:
                     del self._clusters[cluster.identifier]
@@ -626,7 +629,7 @@ class Supervisor:
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
 
     async def _stop(self, cluster: _Cluster, *, moves_sessions: bool = False) -> None:
-        cluster.answer(self._refusal(cluster.identifier))
+        cluster.answer(self.refusal(cluster.identifier))
         self._changed()
         if (process := cluster.process) is not None:
             if not moves_sessions or process.ready_at == math.inf:

@@ -1,5 +1,5 @@
 // Makes a client's Node.js reach the endpoints of `boreal serve` at PGHOSTADDR and PGPORT, as libpq does.
-// `dsql.env` names this file in NODE_OPTIONS.
+// `boreal service run` names this file in NODE_OPTIONS.
 
 const dns = require("node:dns");
 const { Socket } = require("node:net");

@@ -1,6 +1,6 @@
 """Makes a client's Python resolve the endpoints of `boreal serve` to PGHOSTADDR, as libpq does.
 
-`dsql.env` puts this folder on PYTHONPATH, so any version of Python 3 may run the file, without Boreal's packages.
+`boreal service run` puts this folder on PYTHONPATH, so any Python 3 may run the file, without Boreal's packages.
 """
 
 from __future__ import annotations

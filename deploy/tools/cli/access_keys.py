@@ -159,7 +159,7 @@ def key_from_environment() -> tuple[str, str]:
 
 
 def _default_directory() -> Path:
-    ca_file = Path(os.environ.get("PGSSLROOTCERT", ""))
+    ca_file = Path(os.environ.get("DSQL_PGSSLROOTCERT") or os.environ.get("PGSSLROOTCERT", ""))
     if ca_file.match("tls/ca.pem") and (ca_file.parents[1] / "dsql.env").exists():
         return ca_file.parents[1]
     node, service = Path("boreal-data"), Path("boreal-service")

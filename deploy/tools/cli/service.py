@@ -1,10 +1,12 @@
-"""The `boreal service` commands: the API of `boreal serve` for users without AWS's tools."""
+"""The commands for the API of `boreal serve`: `boreal service` has DSQL's operations, `boreal cluster` Boreal's own."""
 
 from __future__ import annotations
 
 import functools
 import json
+import os
 import shlex
+import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 Response = dict[str, Any]
 POLL_SECONDS = 0.1
 STREAM_SECONDS_MAX = 300.0
+BRANCH_SECONDS_MAX = 3600.0
 _TIMES = ("creationTime", "earliestRecoverableTime", "updatedAt")
 
 
@@ -43,13 +46,16 @@ def service(data: Path | None) -> None:
     The commands find the service and an access key in --data DIR. Without it, they use AWS_ENDPOINT_URL_DSQL,
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION if the first of these is set, or else ./boreal-service.
 
-    CLUSTER is the ID, the endpoint or the ARN of a cluster. The commands for tags also take the ARN of a stream.
+    CLUSTER is the name, ID, endpoint or ARN of a cluster. The commands for tags also take the ARN of a stream.
     """
 
 
 @click.group()
 def cluster() -> None:
-    """Create, list, branch and delete the clusters of a fleet."""
+    """Create, list, branch and delete the clusters of a fleet.
+
+    NAME is a cluster's name or ID, and stands for all its regions.
+    """
 
 
 _cluster = click.argument("identifier", metavar="CLUSTER")
@@ -80,10 +86,11 @@ def _lines(response: Response, prefix: str = "") -> Iterator[str]:
             yield f"{prefix}{name}: {value if isinstance(value, str) else json.dumps(value)}"
 
 
-def _find_client(data: Path | None, region: str | None, name: str) -> ServiceClient:
-    from deploy.control.service.client import ServiceClient, region_of
+def _find_client(data: Path | None, region: str | None, name: str) -> tuple[ServiceClient, str]:
+    from deploy.control.service.client import ServiceClient
 
-    return ServiceClient.find(data).in_region(region_of(name) or region)
+    client = ServiceClient.find(data)
+    return client.locate(name, region) if name else (client.in_region(region), name)
 
 
 def _verb(
@@ -99,8 +106,9 @@ def _verb(
         @functools.wraps(function)
         def command(data: Path | None, region: str | None, as_json: bool, **parameters: object) -> None:
             with errors_as_json(as_json, {}):
-                name = parameters.get("identifier") or parameters.get("source")
-                response = function(_find_client(data, region, str(name or "")), **parameters)
+                key = "identifier" if "identifier" in parameters else "source"
+                client, name = _find_client(data, region, str(parameters.get(key) or ""))
+                response = function(client, **parameters | ({key: name} if name else {}))
             for line in [json.dumps(response)] if as_json else show(response):
                 click.echo(line)
 
@@ -121,15 +129,19 @@ def _source(identifier: str | None, at: str | None) -> Response | None:
             raise click.UsageError("--at requires --from")
         return None
     point = {"sourceClusterIdentifier": identifier.partition(".")[0]}  # the API takes an ID or an ARN, but no endpoint
+    return {"pointInTime": {**point, "target": _target(at)}}
+
+
+def _target(at: str | None) -> Response | None:
     if at is None:
-        return {"pointInTime": point}
+        return None
     try:
         given = datetime.now(UTC) if at == "now" else datetime.fromisoformat(at)
     except ValueError:
         given = None
     if given is None or given.tzinfo is None:
         raise click.UsageError("--at must be `now` or a time with a time zone, such as 2026-01-31T12:00:00Z")
-    return {"pointInTime": {**point, "target": {"timestamp": given.timestamp()}}}
+    return {"timestamp": given.timestamp()}
 
 
 def _arn(client: ServiceClient, name: str) -> str:
@@ -222,12 +234,7 @@ def _wait_until_active(client: ServiceClient, cluster: Response) -> Response:
 @_verb(lambda response: [cluster["identifier"] for cluster in response["clusters"]])
 def list_clusters(client: ServiceClient) -> Response:
     """Print the IDs of your account's clusters."""
-    page = client.call("ListClusters")
-    clusters = page["clusters"]
-    while "nextToken" in page:
-        page = client.call("ListClusters", nextToken=page["nextToken"])
-        clusters += page["clusters"]
-    return {"clusters": clusters}
+    return {"clusters": client.clusters("ListClusters")}
 
 
 @_verb()
@@ -418,10 +425,192 @@ def sql(
     region: str | None,
 ) -> None:
     """Run SQL on a cluster, as `boreal sql` does on a node."""
-    client = _find_client(data, region, identifier)
+    client, identifier = _find_client(data, region, identifier)
     endpoint, addresses = client.endpoint(identifier), client.addresses
     token = client.token(endpoint, user)
     target = Target(
         endpoint, addresses.pg_port, user, database, token, "verify-full", addresses.ca_file, addresses.pg_address
     )
     run_statements(target, commands, plain)
+
+
+@service.command(context_settings={"allow_interspersed_args": False})
+@click.argument("command", nargs=-1, required=True)
+@_data
+@_region
+def run(command: tuple[str, ...], data: Path | None, region: str | None) -> None:
+    """Run a program that connects to DSQL endpoints, such as one with AWS's connectors.
+
+    It gets the access key, the local CA, and variables that take the place of DNS for libpq, Python and Node.js. All
+    its libpq connections go to the service.
+    """
+    os.execvpe(command[0], command, os.environ | _find_client(data, region, "")[0].variables())
+
+
+# ── boreal cluster ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _named(name: str, show: Callable[[Response], None]) -> Callable[[Callable[..., Response]], click.Command]:
+    """Make a `boreal cluster` command in the way of `_verb`."""
+
+    def decorate(function: Callable[..., Response]) -> click.Command:
+        @cluster.command(name)
+        @_data
+        @json_option
+        @functools.wraps(function)
+        def command(data: Path | None, as_json: bool, **parameters: object) -> None:
+            with errors_as_json(as_json, {}):
+                response = function(_find_client(data, None, "")[0], **parameters)
+            click.echo(json.dumps(response)) if as_json else show(response)
+
+        return command
+
+    return decorate
+
+
+def _show_urls(urls: Response) -> None:
+    """Print the URL to standard output, and its other forms only to a terminal, to keep the password out of logs."""
+    click.echo(urls["url"])
+    if sys.stdout.isatty():
+        if urls["singleHostUrl"] != urls["url"]:
+            click.echo(f"\nOne host, without failover (node-postgres, dj-database-url):\n{urls['singleHostUrl']}")
+        click.echo(f"\nJDBC:\n{urls['jdbcUrl']}")
+    if seconds := urls["expiresInSeconds"]:
+        click.echo(f"The cluster has no password, so the URL has a token for {seconds // 60} minutes.", err=True)
+
+
+def _summary(found: Response) -> dict[str, str]:
+    from rich.filesize import decimal
+
+    down = [each["region"] for each in found["regions"] if not each["isAvailable"]]
+    state = f"unavailable in {', '.join(down)}" if down else "awake" if found["isAwake"] else "asleep"
+    return {
+        "name": found["name"] or "-",
+        "regions": ", ".join(each["region"] for each in found["regions"]),
+        "witness": found["witnessRegion"] or "-",
+        "state": state if found["status"] == "ACTIVE" else found["status"].lower(),
+        "size": "-" if found["sizeBytes"] is None else decimal(found["sizeBytes"]),
+        "profile": found["profile"],
+        "ID": found["identifier"],
+    }
+
+
+def _show_table(response: Response) -> None:
+    from deploy.server.text_tables import show, table
+
+    if not (rows := list(map(_summary, response["clusters"]))):
+        click.echo("There are no clusters. `boreal cluster create NAME` creates one.")
+        return
+    listing = table(*rows[0])
+    for row in rows:
+        listing.add_row(*row.values())
+    show(listing)
+
+
+def _show_details(found: Response) -> None:
+    details = {
+        "created": datetime.fromtimestamp(found["creationTime"], UTC).isoformat(timespec="seconds"),
+        "deletion protection": "on" if found["deletionProtectionEnabled"] else "off",
+        "branch of": found["source"],
+        "failure": found["statusReason"],
+        **{f"endpoint in {each['region']}": each["endpoint"] for each in found["regions"]},
+    }
+    click.echo("\n".join(f"{name}: {text}" for name, text in (_summary(found) | details).items() if text))
+
+
+_name = click.argument("name")
+_regions = option("--regions", "--region", metavar="NAME,...", help="One to three regions that take clients.")
+_witness = option("--witness", metavar="REGION", help="With two regions: a third one, which only votes.")
+_multi_region = option("--multi-region", is_flag=True, help="Survive the loss of a region: use two, and a witness.")
+
+
+def _create(
+    client: ServiceClient, regions: str | None, witness: str | None, multi_region: bool, **members: object
+) -> Response:
+    """Create a cluster, wait until it is ACTIVE, and return it with its URLs. Delete a branch that has failed."""
+    members |= {"regions": regions and regions.split(","), "witnessRegion": witness, "multiRegion": multi_region}
+    found, deadline = client.call("CreateNamedCluster", **members), time.monotonic() + BRANCH_SECONDS_MAX
+    name, identifier = found["name"], found["identifier"]
+    while found["status"] == "CREATING" and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+        found = client.call("GetNamedCluster", name=identifier)
+    if found["status"] == "FAILED":
+        client.call("DeleteNamedCluster", name=identifier)
+        raise CommandError(f"could not create {name}: {found['statusReason']}", "Check the log of `boreal serve`.")
+    if found["status"] != "ACTIVE":
+        raise CommandError(f"cluster {name} is {found['status']}", f"Watch it with `boreal cluster show {name}`.")
+    third = f", with a witness in {found['witnessRegion']}" if found["witnessRegion"] else ""
+    click.echo(f"Created {name} in {_summary(found)['regions']}{third}.", err=True)
+    return found | client.call("GetClusterUrl", name=identifier)
+
+
+@_named("create", _show_urls)
+@_name
+@_multi_region
+@_regions
+@_witness
+@option(
+    "--profile",
+    type=click.Choice(["postgres", "dsql", "dsql-strict"]),
+    default="postgres",
+    help="Whose behavior clients see.",
+)
+def create_named(client: ServiceClient, **parameters: Any) -> Response:
+    """Create a cluster, and print its URL."""
+    return _create(client, **parameters)
+
+
+@_named("branch", _show_urls)
+@click.argument("source")
+@_name
+@option("--at", metavar="TIME", help="Copy the data of a past time, such as 2026-01-31T12:00:00Z.")
+@_multi_region
+@_regions
+@_witness
+def branch_named(client: ServiceClient, at: str | None, **parameters: Any) -> Response:
+    """Create a cluster with the data of SOURCE, and print its URL.
+
+    It has a password of its own, no deletion protection, and by default the regions of SOURCE.
+    """
+    return _create(client, target=_target(at), deletionProtectionEnabled=False, **parameters)
+
+
+@_named("list", _show_table)
+def list_named(client: ServiceClient) -> Response:
+    """List your account's clusters in all regions. Only a fleet's clusters that are awake report a size."""
+    return {"clusters": sorted(client.clusters(), key=lambda each: each["name"])}
+
+
+@_named("show", _show_details)
+@_name
+def show_named(client: ServiceClient, name: str) -> Response:
+    """Show a cluster's regions, state and endpoints."""
+    return client.call("GetNamedCluster", name=name)
+
+
+@_named("url", _show_urls)
+@_name
+@option("--region", metavar="NAME", help="Region of the application, whose hosts come first.")
+@option("--single-host", is_flag=True, help="List only one host, for drivers that take no more.")
+@option("--new-password", is_flag=True, help="Replace the password. Earlier URLs can no longer log in.")
+def url_of_named(
+    client: ServiceClient, name: str, region: str | None, single_host: bool, new_password: bool
+) -> Response:
+    """Print a cluster's URL, which includes the password.
+
+    \b
+      psql "$(boreal cluster url NAME)"
+    """
+    if new_password:
+        client.locate(name, region)  # a wrong region must be reported before the change
+        client.call("ResetClusterPassword", name=name)
+    urls = client.call("GetClusterUrl", name=name, region=region)
+    return urls | {"url": urls["singleHostUrl" if single_host else "url"]}
+
+
+@_named("delete", lambda deleted: click.echo(f"Deleted {deleted['name']}."))
+@_name
+@click.option("--force", is_flag=True, help="Override deletion protection, which all clusters but branches have.")
+def delete_named(client: ServiceClient, name: str, force: bool) -> Response:
+    """Delete a cluster and its data in all regions. This cannot be undone."""
+    return {"name": name} | client.call("DeleteNamedCluster", name=name, force=json.dumps(force))

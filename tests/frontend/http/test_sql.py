@@ -18,6 +18,7 @@ import signal
 import socket
 import ssl
 import time
+from base64 import b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
@@ -253,6 +254,15 @@ def test_changes_to_a_role_apply_to_the_next_request(server: Server, database: D
             database.execute(f"alter role app {change}")
             assert app.rows("select 1") == outcome, change
     assert any("login refused" in line and "app" in line for line in server.log.read_text().splitlines())
+
+
+def test_http_basic_takes_the_place_of_the_connection_string(server: Server, database: Database) -> None:
+    with closing(HttpSql(server.http_port)) as plain:
+        del plain.headers["Neon-Connection-String"]
+        assert plain.rows("select user, inet_server_port()") == [["postgres", str(server.http_port)]]
+        right, wrong = ({"Authorization": f"Basic {b64encode(each).decode()}"} for each in (b"app:p@ss/w", b"app:no"))
+        assert plain.post({"query": "select user"}, right)["rows"] == [["app"]]
+        assert plain.post({"query": "select user"}, wrong)["code"] == "28P01"
 
 
 def test_a_burst_of_first_logins_is_neither_throttled_nor_evicted(server: Server, database: Database) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import signal
 import socket
 import ssl
@@ -14,6 +15,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection
 from typing import Any
 
@@ -27,7 +29,7 @@ from journal.channel import Endpoint
 from journal.configuration import Peer
 from journal.runtime.host import real_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
-from tests.deploy.control.service.aws import QUICKLY, refused
+from tests.deploy.control.service.aws import QUICKLY, cluster_command, denying, fetch, refused
 from tests.wan import SMALL_WAN
 
 pytestmark = [pytest.mark.xdist_group("fleet"), pytest.mark.timeout(600)]
@@ -127,11 +129,62 @@ def test_the_command_line_reaches_every_region(fleet: Fleet) -> None:
     _, second = fleet.pair()
     name = second["identifier"]
     fleet.run(1, second, "CREATE TABLE t AS SELECT 7")
-    assert "--region" in run("get-cluster", name, status=1)
+    assert second["endpoint"] in run("get-cluster", name)
     assert name in run("list-clusters", "--region", OHIO)
     assert second["endpoint"] in run("get-cluster", second["arn"], "--region", EAST)
     assert run("sql", second["endpoint"], "--plain", "-c", "TABLE t") == "7\n"
     assert "boreal fleet status ID" in boreal("sql", "--data", fleet.data(0) / "clusters" / name / "data", status=1)
+
+
+def test_a_named_cluster_is_created_branched_and_deleted(fleet: Fleet) -> None:
+    run, before = partial(cluster_command, fleet.data(0)), len(fleet.client().list_clusters()["clusters"])
+    for *words, advice in [
+        ("--multi-region",),
+        ("--regions", f"{EAST},mars", f"choose from {EAST}"),
+        ("--regions", f"{EAST},{OHIO}", "--witness", OHIO, "different regions"),
+    ]:
+        assert advice in run("create", "shop", *words, status=1)
+    assert len(fleet.client().list_clusters()["clusters"]) == before
+    url = run("create", "shop", "--multi-region")
+    assert re.search(f"shop +{EAST}, {OHIO} +{WEST} +asleep", run("list"))
+    fetch(url, "CREATE TABLE t AS SELECT 7")
+    in_ohio = run("url", "shop", "--region", OHIO)
+    assert fetch(in_ohio, "SELECT *, inet_server_port() FROM t") == [(7, fleet.services[1].addresses.pg_port)]
+    assert fetch(run("branch", "shop", "trial"), "TABLE t") == [(7,)]
+    assert fetch(run("url", "shop", "--new-password", "--region", OHIO), "TABLE t") == [(7,)]
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        fetch(in_ohio, "SELECT")
+
+    peer = {"identifier": json.loads(run("show", "shop", "--json"))["regions"][1]["identifier"]}
+    for action, *words in [
+        ("DbConnectAdmin", "url", "shop"),
+        ("CreateClusterFromSource", "branch", "shop", "other"),
+        ("DeleteCluster", "delete", "shop", "--force"),
+        ("UpdateCluster", "delete", "shop", "--force"),
+    ]:
+        fleet.client(OHIO).put_cluster_policy(**peer, policy=denying(action))
+        assert f"not authorized to perform: dsql:{action}" in run(*words, status=1)
+    fleet.client(OHIO).delete_cluster_policy(**peer)
+    run("delete", "trial")
+    run("delete", "shop", "--force")
+    assert len(fleet.client().list_clusters()["clusters"]) == before
+    refused("ResourceNotFoundException", "does not exist", fleet.client(OHIO).get_cluster, **peer)
+
+
+def test_peers_accept_each_others_tokens_under_both_policies(fleet: Fleet) -> None:
+    (first, second), (unrelated, _) = fleet.pair(), fleet.pair()
+    token, foreign = (
+        fleet.client().generate_db_connect_admin_auth_token(each["endpoint"]) for each in (first, unrelated)
+    )
+    fleet.run(1, second, "SELECT")
+    fleet.services[1].connect(second, token).close()
+    with pytest.raises(psycopg.OperationalError, match="access denied"):
+        fleet.services[1].connect(second, foreign)
+    for region, each in ((EAST, first), (OHIO, second)):
+        fleet.client(region).put_cluster_policy(identifier=each["identifier"], policy=denying("DbConnectAdmin"))
+        with pytest.raises(psycopg.OperationalError, match="not authorized"):
+            fleet.services[1].connect(second, token)
+        fleet.client(region).delete_cluster_policy(identifier=each["identifier"])
 
 
 def test_http_is_relayed(fleet: Fleet) -> None:

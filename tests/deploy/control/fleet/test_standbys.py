@@ -106,12 +106,13 @@ def test_a_relayed_client_logs_in_at_its_own_endpoint(tmp_path: Path) -> None:
             return json.dumps({"Statement": statement})
 
         fleet.run(0, second, "SELECT")
-        assert admissions(east.generate_db_connect_admin_auth_token(first["endpoint"])) == {False}
+        assert admissions(of_peer := east.generate_db_connect_admin_auth_token(first["endpoint"])) == {True}
         east.put_cluster_policy(identifier=first["identifier"], policy=deny("*"))
+        assert admissions(of_peer) == {False}
         assert admissions(token) == admissions("secret") == {True}
         east.delete_cluster_policy(identifier=first["identifier"])
         ohio.put_cluster_policy(identifier=second["identifier"], policy=deny(second["arn"]))
-        assert admissions(token) == admissions("secret") == {False}
+        assert admissions(token) == admissions("secret") == admissions(of_peer) == {False}
         fleet.connect(0, first).close()
         with pytest.raises(psycopg.OperationalError, match="access denied"):
             fleet.services[0].connect(first, token)

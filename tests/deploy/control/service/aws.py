@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
+import json
 import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -16,8 +19,10 @@ import psycopg
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
+from click.testing import CliRunner
 
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses
+from deploy.tools.cli.main import main
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 from loadtest.target import foreign_environment
 
@@ -83,6 +88,29 @@ class Service:
             sslrootcert=self.addresses.ca_file,
             autocommit=True,
         )
+
+
+def cluster_command(data: Path, *words: str, status: int = 0) -> str:
+    """Run `boreal cluster`, and return its standard output, or all output if it is expected to fail."""
+    result = CliRunner().invoke(main, ["cluster", *words, "--data", str(data)], catch_exceptions=False)
+    assert result.exit_code == status, result.output
+    return (result.output if status else result.stdout).strip()
+
+
+def fetch(url: str, statement: str, **options: Any) -> list[tuple[Any, ...]]:
+    """Run a statement. Retry while the cluster has no leader, as happens on a busy machine."""
+    while True:
+        with (
+            contextlib.suppress(psycopg.errors.CannotConnectNow, psycopg.errors.SerializationFailure),
+            psycopg.connect(url, autocommit=True, **options) as connection,
+        ):
+            cursor = connection.execute(statement.encode())
+            return cursor.fetchall() if cursor.description else []
+        time.sleep(0.2)
+
+
+def denying(action: str) -> str:
+    return json.dumps({"Statement": {"Effect": "Deny", "Principal": "*", "Action": f"dsql:{action}", "Resource": "*"}})
 
 
 def refused(code: str, text: str, call: Callable[..., object], **parameters: object) -> dict[str, Any]:

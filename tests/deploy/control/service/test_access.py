@@ -56,7 +56,7 @@ def basic(name: str, secret: str) -> dict[str, str]:
 def https(
     service: Service, cluster: str, path: str, headers: dict[str, str], body: str = "", source: str = PUBLIC
 ) -> Iterator[http.client.HTTPResponse]:
-    context = ssl.create_default_context(cafile=service.variables["PGSSLROOTCERT"])
+    context = ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"])
     with closing(http.client.HTTPConnection(f"{cluster}.{ZONE}")) as connection:
         plain = socket.create_connection((PUBLIC, service.pg_port), source_address=(source, 0))
         connection.sock = context.wrap_socket(plain, server_hostname=connection.host)
@@ -181,7 +181,7 @@ def test_silent_connections_do_not_block_a_cluster_that_is_busy_over_http(tmp_pa
     service.flags = ("--config", str(config))
     with service, ThreadPoolExecutor(1) as threads, ExitStack() as stack:
         cluster, outgoing = service.create(), ssl.MemoryBIO()
-        context, host = ssl.create_default_context(cafile=service.variables["PGSSLROOTCERT"]), f"{cluster}.{ZONE}"
+        context, host = ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"]), f"{cluster}.{ZONE}"
         busy = stack.enter_context(closing(http.client.HTTPConnection(host)))
         busy.sock = context.wrap_socket(socket.create_connection((PUBLIC, service.pg_port)), server_hostname=host)
         with suppress(ssl.SSLWantReadError):
@@ -209,7 +209,12 @@ def test_silent_connections_do_not_block_a_cluster_that_is_busy_over_http(tmp_pa
 
 def run_with_variables(service: Service, *command: str) -> str:
     script = ["/bin/sh", "-c", '. "$0"; . "$0"; exec "$@"', str(service.data / "dsql.env")]
+    script += [sys.executable, "-m", "deploy.cli", "service", "run"]
     return subprocess.check_output([*script, *command], env={"PYTHONPATH": "/kept"}, text=True).strip()
+
+
+def test_the_environment_file_leaves_other_clients_alone(service: Service) -> None:
+    assert {name.partition("_")[0] for name in service.variables} == {"AWS", "CLUSTER", "DSQL"}
 
 
 def test_the_variables_are_enough_for_asyncpg(service: Service, cluster: str) -> None:

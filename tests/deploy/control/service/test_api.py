@@ -409,7 +409,7 @@ def test_commands_follow_the_exported_variables(
     Path("misspelled").write_text(policy("Deny", "*", "dsql:DbConect"))
     for *words, advice in [
         ("service", "delete-cluster", name, "--force"),
-        ("service", "get-cluster", "shop", "ID, endpoint or ARN"),
+        ("service", "get-cluster", "shop", "boreal cluster list"),
         ("service", "get-cluster-policy", name, "put-cluster-policy"),
         ("service", "put-cluster-policy", name, "lockout", "--allow-lockout"),
         ("service", "put-cluster-policy", name, "misspelled", "iam.md"),

@@ -85,7 +85,7 @@ def raw(service: Service) -> socket.socket:
 
 def answer_to_startup(service: Service, name: str | None, requests: list[bytes], *, is_split: bool = False) -> bytes:
     """Send encryption requests, do the TLS handshake, and return the first answer to a startup packet."""
-    context = ssl.create_default_context(cafile=service.variables["PGSSLROOTCERT"])
+    context = ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"])
     context.check_hostname = name is not None
     context.set_alpn_protocols(["postgresql"])
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -191,7 +191,7 @@ def test_a_plain_cancel_request_reaches_its_cluster(service: Service, cluster: s
 
 def test_a_renewed_certificate_reaches_running_clusters(service: Service, cluster: str) -> None:
     def certificate() -> bytes | None:
-        context = ssl.create_default_context(cafile=service.variables["PGSSLROOTCERT"])
+        context = ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"])
         context.set_alpn_protocols(["postgresql"])
         with context.wrap_socket(raw(service), server_hostname=f"{cluster}.{ZONE}") as client:
             return client.getpeercert(binary_form=True)
@@ -230,7 +230,7 @@ def test_an_idle_connection_outlasts_sleep(service: Service, cluster: str) -> No
 
 def test_a_client_that_is_logging_in_is_served(service: Service, cluster: str) -> None:
     """The idle time ends between the handshake and the password."""
-    context = ssl.create_default_context(cafile=service.variables["PGSSLROOTCERT"])
+    context = ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"])
     context.set_alpn_protocols(["postgresql"])
     password = service.login(cluster)["password"].encode() + b"\0"
     with context.wrap_socket(raw(service), server_hostname=f"{cluster}.{ZONE}") as client:
@@ -242,7 +242,7 @@ def test_a_client_that_is_logging_in_is_served(service: Service, cluster: str) -
 
 
 def test_overlapping_unauthenticated_connections_do_not_keep_a_cluster_awake(service: Service, cluster: str) -> None:
-    context = ssl.create_default_context(cafile=service.variables["PGSSLROOTCERT"])
+    context = ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"])
     context.set_alpn_protocols(["postgresql"])
     done = threading.Event()
 
