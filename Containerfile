@@ -41,6 +41,6 @@ VOLUME /var/lib/boreal
 
 # The HTTP port, 8433, listens only inside the container unless BOREAL_HTTP_HOST is 0.0.0.0.
 EXPOSE 5433
-HEALTHCHECK --interval=10s --timeout=10s --start-period=60s CMD ["boreal", "status"]
+HEALTHCHECK --interval=10s --timeout=10s --start-period=60s CMD ["boreal", "status", "--url", "http://127.0.0.1:8433"]
 ENTRYPOINT ["boreal"]
 CMD ["start"]

@@ -101,7 +101,7 @@ class Reader:
         if arguments[0] == "demo":
             self._data, ports = "boreal-data", ["--pg-port", "0", "--http-port", "0"]
         else:
-            assert arguments[:2] == ["cluster", "start"], arguments
+            assert arguments[:2] == ["sandbox", "start"], arguments
             self._data, ports = "boreal-cluster", ["--base-port", "0"]
         command = [*_BOREAL, *arguments, *ports, "--data", self._data]
         process = self._server.enter_context(

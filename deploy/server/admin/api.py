@@ -331,7 +331,7 @@ def keep_awake(directory: Path) -> Iterator[None]:
                 is_running = not connection.connect_ex(path)
             if is_running and not cluster.exists():
                 error = ControlError(f"{service} has no files of a cluster {cluster.name}")
-                error.next_step = "Check the ID. In a fleet, `boreal fleet status ID` shows the cluster's hosts."
+                error.next_step = "Check the ID. In a fleet, `boreal status ID` shows the cluster's hosts."
                 raise error
             if is_running:
                 connection.settimeout(CHECKPOINT_SECONDS_MAX)

@@ -23,6 +23,16 @@ def option(*names: str, **attributes: Any) -> Callable[[Command], Command]:
     return click.option(*names, show_default="default" in attributes, **attributes)
 
 
+class DefaultCommandGroup(click.Group):
+    """A group that runs its first subcommand if the arguments name none."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Insert the default subcommand if none is given."""
+        if args[0] not in (*self.commands, *self.get_help_option_names(ctx)) if args else not self.no_args_is_help:
+            args = [next(iter(self.commands)), *args]
+        return super().parse_args(ctx, args)
+
+
 def become_account(data: Path | str | None) -> Path | str | None:
     """Continue as the account's user if `data` is that of an isolated cluster, whose files root must not trust."""
     if data is not None and not confinement.current:
@@ -37,6 +47,7 @@ def become_account(data: Path | str | None) -> Path | str | None:
 directory_option = partial(option, type=click.Path(path_type=Path), metavar="DIR")
 file_option = partial(option, type=click.Path(path_type=Path), metavar="FILE")
 seconds_option = partial(option, metavar="SECONDS")
+cluster_option = option("--cluster", metavar="NAME", help="Cluster of a fleet, by name or ID.")
 json_option = option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 

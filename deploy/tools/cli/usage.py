@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import click
 import msgspec
 
+from deploy.tools.cli.discovery import is_fleet
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.options import file_option
 from deploy.tools.cli.sql import connection_options, find_target
@@ -115,8 +116,8 @@ def usage(
         raise click.UsageError("--since must be in the past, and before --until")
     hours = range(int(start.timestamp() // 3600), -int(-end.timestamp() // 3600))
     data = connection["data"]
-    if data is not None and (data / "clusters").is_dir():
-        if url or sum(each is not None for each in connection.values()) > 1:
+    if data is not None and is_fleet(data) and not (url or connection["cluster"]):
+        if sum(each is not None for each in connection.values()) > 1:
             raise click.UsageError("the directory of a service cannot be combined with other connection options")
         groups, owner = tuple(dict.fromkeys(("cluster", *groups))), "cluster"
         work, stored = _of_service(data, groups, hours)

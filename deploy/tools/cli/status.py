@@ -1,0 +1,166 @@
+"""The `boreal status` and `boreal stop` commands, for a node, a fleet or a sandbox."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+import msgspec
+
+from deploy.server.admin.api import NoNode, fetch_node_state, keep_awake
+from deploy.server.data_directory import LAUNCHER_NAME, holder, wait_until_free
+from deploy.server.node.exit_status import EXIT_ERROR
+from deploy.tools.cli import discovery
+from deploy.tools.cli.errors import (
+    CommandError,
+    NumberRange,
+    errors_as_json,
+)
+from deploy.tools.cli.fleet import show_fleet
+from deploy.tools.cli.hosts import hosts_status
+from deploy.tools.cli.options import become_account, directory_option, file_option, json_option, option, seconds_option
+from deploy.tools.cli.sandbox import cluster_status
+
+if TYPE_CHECKING:
+    from deploy.server.monitoring.status import NodeStatus
+
+DEFAULT_URL = "http://127.0.0.1:8433"
+
+
+@click.command()
+@click.argument("cluster", required=False)
+@option(
+    "--url",
+    metavar="URL",
+    help="The node's HTTP listener. For a remote node, use https://ROLE@HOST:PORT and put the password in PGPASSWORD.",
+)
+@click.option(
+    "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
+)
+@directory_option("--data", help="Directory of a node, fleet or sandbox.")
+@file_option("--inventory", help="Ask the fleet of this inventory, over SSH.")
+@json_option
+def status(
+    cluster: str | None, url: str | None, ca: str | None, data: Path | None, inventory: Path | None, as_json: bool
+) -> None:
+    """Show the status of a node, of a fleet, or of a fleet's CLUSTER.
+
+    Without an option, this and the other commands use whichever of ./boreal-data, ./boreal-service and ./boreal-cluster
+    is running. If none of them exists, they use what is installed on this host, or else the node on the default port.
+
+    Exit status: 0 if the node is ready, or if any one host of the fleet may be stopped; 1 otherwise.
+    """
+    from deploy.server.monitoring.status import render
+    from deploy.server.text_tables import show
+
+    if sum(each is not None for each in (url, inventory, data or cluster)) > 1:
+        raise click.UsageError("name the target in only one way: --url, --inventory, or CLUSTER and --data")
+    if inventory is not None:
+        click.get_current_context().invoke(hosts_status, inventory=inventory, as_json=as_json)
+    with errors_as_json(as_json, {"ready": False}):
+        if url is None:
+            data = discovery.fleet_directory(data) if cluster else data or discovery.running_directory()
+            if data is None and discovery.FLEET_DIRECTORY.exists():
+                data = discovery.FLEET_DIRECTORY  # it is stopped, and the error says how to start it
+        if data is not None and (cluster or discovery.is_fleet(data)):
+            from deploy.control.service.settings import FLEET_KEY_NAME
+
+            if (data / FLEET_KEY_NAME).exists():
+                show_fleet(data, cluster, as_json)
+            if cluster is None:
+                _show_single_host(data, as_json)
+                return
+            become_account(data := discovery.node_directory(data, cluster))
+        if data is None:
+            report = _fetch_status(DEFAULT_URL if url is None else url, ca)
+        else:
+            member = discovery.admin_directory(data)
+            if member != data and not as_json:  # a sandbox, whose table of nodes fails unless all are ready
+                click.get_current_context().invoke(cluster_status, names=(), data=data, as_json=False)
+                click.echo()
+            report = _local_status(member)
+    if as_json:
+        click.echo(msgspec.json.encode(report))
+    else:
+        show(render(report))
+    sys.exit(0 if report.ready else EXIT_ERROR)
+
+
+def _show_single_host(directory: Path, as_json: bool) -> None:
+    client = discovery.fleet_client(directory)
+    client.call("ListClusters")  # a process that hangs still holds its lock
+    url, port = client.addresses.api_url, client.addresses.pg_port
+    text = f"ready: one host, with the API at {url} and clusters on port {port}; `boreal cluster list` shows them"
+    click.echo(json.dumps({"ready": True, "api_url": url, "pg_port": port}) if as_json else text)
+
+
+def _local_status(directory: Path) -> NodeStatus:
+    """Fetch the status of the node in a data directory through its admin API. Raise ControlError on failure."""
+    from deploy.server.debug.node_state import Picture
+
+    with keep_awake(directory):
+        return msgspec.json.decode(fetch_node_state(directory), type=Picture).status
+
+
+def _fetch_status(url: str, ca: str | None) -> NodeStatus:
+    """Fetch a node's status from a URL that the user typed. Raise CommandError on failure."""
+    from urllib.error import HTTPError
+
+    from deploy.server.monitoring.status import fetch_status
+
+    shown = re.sub(r"(//[^:/]*):.*@", r"\1@", url)  # without the password
+    port_hint = "Set --url to the node's HTTP listener, such as http://127.0.0.1:8433."
+    if not url.startswith(("http://", "https://")):
+        raise CommandError(f"{shown} is not an HTTP URL", port_hint)
+    try:
+        if ca is not None:
+            Path(ca).open().close()  # the TLS library would not say which file it cannot read
+        return fetch_status(url, ca_file=ca)
+    except HTTPError as error:
+        is_login = error.code in (401, 403)
+        login_hint = "Use https://ROLE@HOST:PORT with a role in pg_monitor, and put its password in PGPASSWORD."
+        raise CommandError(
+            f"{shown} responded with {error.code} {error.reason}", login_hint if is_login else port_hint
+        ) from None
+    except OSError as error:
+        raise CommandError(f"could not get the status of {shown}: {error}") from error
+    except ValueError:
+        raise CommandError(f"{shown} is not the address of a Boreal node's HTTP listener", port_hint) from None
+
+
+@click.command()
+@directory_option("--data", help="Directory of the node, fleet or sandbox [default: as for `boreal status`].")
+@seconds_option("--timeout", "seconds_max", type=NumberRange(0, 86_400), default=60.0, help="How long to wait.")
+@json_option
+def stop(data: Path | None, seconds_max: float, as_json: bool) -> None:
+    """Stop a node, fleet or sandbox after its open transactions have finished.
+
+    Sends SIGTERM and waits for the exit. A demo then deletes its data. Hosts on other machines keep running.
+
+    Exit status: 0 if it has stopped; 1 if nothing is running or it did not stop in time.
+    """
+    fields: dict[str, object] = {"stopped": False, "process": None}
+    with errors_as_json(as_json, fields):
+        directory = data or discovery.running_directory() or discovery.NODE_DIRECTORY
+        if data is None and directory in (discovery.INSTALLED_NODE, discovery.INSTALLED_FLEET):
+            raise CommandError(
+                "only an installed service is running", f"Use `systemctl stop`, or `boreal stop --data {directory}`."
+            )
+        if holder(directory / LAUNCHER_NAME) is not None:
+            directory /= LAUNCHER_NAME
+        fields["process"] = process = holder(directory)
+        if process is None:
+            raise NoNode(directory)
+        os.kill(process, signal.SIGTERM)
+        if not wait_until_free(directory, seconds_max):
+            raise CommandError(
+                f"process {process} did not stop within {seconds_max:g} s",
+                "Check the node's log, or run the command again with a longer --timeout.",
+            )
+    click.echo(json.dumps({**fields, "stopped": True}) if as_json else f"process {process} has drained and stopped")
