@@ -60,7 +60,7 @@ def exchanges(block: str) -> Iterator[tuple[str, str]]:
 
 def comparable(command: str, output: str) -> list[str]:
     """Return the masked output. For cluster commands, also mask which full node is the leader, and all numbers."""
-    if not command.startswith("boreal cluster"):
+    if not command.startswith(("boreal sandbox", "boreal status")):
         return masked(output)
     return sorted(" ".join(re.sub(r"[\d.]+|─+", "#", line).split()) for line in masked(output))
 

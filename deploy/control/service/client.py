@@ -128,7 +128,7 @@ class ServiceClient:
         zone = self.addresses.zone.replace(f"dsql.{self.addresses.region}.", f"dsql.{region}.", 1)
         return replace(self, addresses=msgspec.structs.replace(self.addresses, region=region, zone=zone))
 
-    def call(self, name: str, **members: object) -> dict[str, Any]:
+    def call(self, name: str, /, **members: object) -> dict[str, Any]:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
         method, template, _ = ALL_OPERATIONS[name]
         given = {member: value for member, value in members.items() if value is not None}

@@ -24,6 +24,10 @@ if TYPE_CHECKING:
 _node_data = directory_option("--data", help="Data directory of the leader [default: as for `boreal status`].")
 
 
+def _leader(data: Path | None) -> Path:
+    return data or admin_directory(node_directory(None))
+
+
 @click.group()
 def member() -> None:
     """Change cluster membership and leadership.
@@ -43,7 +47,7 @@ def member_add(name: str, host: str, port: int, witness: bool, data: Path | None
 
     When started on an empty data directory, the node gets all data from the other members.
     """
-    send_admin_request(admin_directory(node_directory(data)), MemberOrder("add", name, host, port, witness))
+    send_admin_request(_leader(data), MemberOrder("add", name, host, port, witness))
     click.echo(f"{name} was added as a non-voting member")
 
 
@@ -52,7 +56,7 @@ def member_add(name: str, host: str, port: int, witness: bool, data: Path | None
 @_node_data
 def member_promote(name: str, data: Path | None) -> None:
     """Make member NAME a voter once it has caught up."""
-    send_admin_request(admin_directory(node_directory(data)), MemberOrder("promote", name))
+    send_admin_request(_leader(data), MemberOrder("promote", name))
     click.echo(f"{name} is now a voting member")
 
 
@@ -64,7 +68,7 @@ def member_remove(name: str, data: Path | None) -> None:
 
     The removed node stops. A member that has lost its disk must be removed before it is added again.
     """
-    send_admin_request(admin_directory(node_directory(data)), MemberOrder("remove", name))
+    send_admin_request(_leader(data), MemberOrder("remove", name))
     click.echo(f"{name} was removed from the cluster")
 
 
@@ -73,7 +77,7 @@ def member_remove(name: str, data: Path | None) -> None:
 @_node_data
 def member_lead(name: str, data: Path | None) -> None:
     """Transfer leadership to NAME, or to the most suitable member."""
-    send_admin_request(admin_directory(node_directory(data)), LeaderOrder(name))
+    send_admin_request(_leader(data), LeaderOrder(name))
     click.echo(f"{name or 'another member'} is now the leader")
 
 

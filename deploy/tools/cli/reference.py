@@ -47,6 +47,13 @@ ROOT = Path(__file__).parents[3]
 DIRECTORY = ROOT / "docs" / "reference"
 PACKAGES = ("journal", "storage", "frontend", "deploy")
 
+STABLE_SETTINGS = (
+    "data_directory", "pg_host", "pg_port", "http_host", "http_port", "api_host", "api_port", "profile", "region",
+    "authentication", "tls_certificate_file", "tls_key_file", "kms_key", "memory_bytes", "processes", "log_level",
+    "idle_seconds", "backup_target", "fleet_host", "fleet_seeds", "availability_zone",
+)  # fmt: skip
+"""The settings of a node or a fleet that most installations need. All others are listed as advanced."""
+
 _ERROR_NAMES: dict[str, list[str]] = json.loads((ROOT / "frontend/builtin/conditions.json").read_bytes())
 CONDITIONS = {
     **{state: name for name, states in _ERROR_NAMES.items() for state in states},
@@ -123,11 +130,13 @@ The names that the setting `optimizations_off` accepts. See [how they are tested
 """
 
 
-def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Command) -> str:
+def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Command, *, stable: bool) -> str:
     meanings = {name: meaning for model in models for name, meaning in setting_meanings(model).items()}
     flags = {parameter.name: parameter.opts[0] for parameter in command.params}
     rows = []
     for field in (field for model in models for field in msgspec.structs.fields(model)):
+        if (field.name in STABLE_SETTINGS) != stable:
+            continue
         name, default = field.name, field.default_factory() if field.default is msgspec.NODEFAULT else field.default
         shown = ", ".join(default) if isinstance(default, tuple | dict) else default
         flag = f" Flag: {_code(flags[name])}." if name in flags else ""
@@ -143,19 +152,34 @@ def settings_page() -> str:
     ]
     return f"""# Settings
 
+Most installations need only the stable settings in the first two tables, which keep their meaning from release to
+release. The defaults and effects of advanced settings may change, as announced in the changelog.
+
 ## Node settings
 
 Settings are read from a TOML file (`boreal start --config FILE`), then environment variables (`BOREAL_` plus the
 name in upper case; lists are comma-separated), then flags. Later sources take precedence. An unknown name or an
 invalid value prevents startup, with an error that names the setting.
 
-{_settings_table(SECTIONS, cli.start)}
+A data directory remembers the flags of `boreal start` and `boreal serve`, in `start-options.json` or
+`serve-options.json`. A new flag or a variable replaces a remembered value, and deleting the file forgets all. Nothing
+is remembered for an encrypted node, or with `--config` unless it comes with `--regions`.
+
+{_settings_table(SECTIONS, cli.start, stable=True)}
 
 ## Service settings
 
 [`boreal serve`](../guides/serve.md) reads its own settings from the same three sources.
 
-{_settings_table([ServiceSettings], serve)}
+{_settings_table([ServiceSettings], serve, stable=True)}
+
+## Advanced node settings
+
+{_settings_table(SECTIONS, cli.start, stable=False)}
+
+## Advanced service settings
+
+{_settings_table([ServiceSettings], serve, stable=False)}
 
 The table `[cluster_settings]` accepts these node settings:
 

@@ -43,6 +43,8 @@ def test_every_setting() -> None:
     assert all(set(reference.setting_meanings(each)) == set(each.__struct_fields__) for each in SECTIONS)
     for name in (*Config().by_name(), *(each.name for each in (*EFFECTIVE, *HARMLESS))):
         assert f"| `{name}` |" in page
+    stable = re.findall(r"^\| `(\w+)`", page.partition("## Advanced")[0], re.MULTILINE)
+    assert set(stable) == set(reference.STABLE_SETTINGS)
     assert all(each.effect for each in (*EFFECTIVE, *HARMLESS))
 
 
