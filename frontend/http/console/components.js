@@ -13,6 +13,7 @@ const ICONS = {
   usage: "M5 20v-8M12 20V4M19 20V9",
   run: "M7 4l13 8-13 8z",
   table: "M3 5h18v14H3zM3 10h18M9 10v9",
+  tables: "M4 4h16v16H4zM8 9h8M8 15h8",
   view: "M2 12q10-14 20 0-10 14-20 0M10 12a2 2 0 1 0 4 0 2 2 0 1 0-4 0",
   lock: "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4",
   chevron: "M9 6l6 6-6 6",

@@ -9,6 +9,7 @@ import { ClusterPage } from "./pages/cluster.js";
 import { ClustersPage } from "./pages/clusters.js";
 import { HistoryPage } from "./pages/history.js";
 import { QueryPage } from "./pages/query.js";
+import { TablesPage } from "./pages/tables.js";
 import { UsagePage } from "./pages/usage.js";
 import { inNewSession, isService, site } from "./server.js";
 import { SignIn } from "./sign_in.js";
@@ -17,8 +18,8 @@ import { html, render, useEffect, useErrorBoundary, useLayoutEffect, useState } 
 
 const SQL_PAGES = { Activity: ActivityPage, History: HistoryPage, Usage: UsagePage };
 const PAGES = site.is_witness ? { Cluster: ClusterPage }
-  : isService ? { Clusters: ClustersPage, Query: QueryPage, ...SQL_PAGES }
-  : { Query: QueryPage, Cluster: ClusterPage, ...SQL_PAGES };
+  : isService ? { Clusters: ClustersPage, Query: QueryPage, Tables: TablesPage, ...SQL_PAGES }
+  : { Query: QueryPage, Tables: TablesPage, Cluster: ClusterPage, ...SQL_PAGES };
 const TRUSTED_ACCOUNT = site.trusts ? { role: "postgres", database: "postgres", password: "" } : null;
 
 const pageInUrl = () => Object.keys(PAGES).find((name) => location.hash === `#${name.toLowerCase()}`);

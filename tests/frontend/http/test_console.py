@@ -118,11 +118,13 @@ def test_the_statements_run(profile: str, request: pytest.FixtureRequest) -> Non
         if profile == "strict":  # the pages do not offer these
             del statements["CANCEL"], statements["TERMINATE"]
         [(txid,)] = connection.execute("SELECT txid::text FROM sys.journal")
+        [(oid,)] = connection.execute("SELECT 't'::regclass::oid::text")
         period = ["1970-01-01Z", "2999-01-01Z"]
         values = {
             "CHANGES": [*period, "id=7", "10"],
             "TABLE_CHANGES": [*period, '{"id": 7}', "10", "public", "t"],
             "UNDO": [txid],
+            **dict.fromkeys(("TABLE", "TABLE_COLUMNS", "TABLE_PARTS"), [oid]),
             **dict.fromkeys(("CANCEL", "TERMINATE"), ["1"]),
             "USAGE": period[:1],
             "COLUMN_ORDER": ['["t"]'],

@@ -573,6 +573,82 @@ def test_the_leader_is_killed(tmp_path: Path, open_console: Open) -> None:
         cluster.stop()
 
 
+# ── Tables ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+PARTS = """
+    CREATE SCHEMA depot; CREATE TABLE depot.bin (id int PRIMARY KEY); INSERT INTO depot.bin VALUES (1);
+    CREATE TABLE depot."Part;" (
+        id int GENERATED ALWAYS AS IDENTITY, code varchar(9) COLLATE "C", "a ""note" text DEFAULT 'none', data json,
+        bin int REFERENCES depot.bin, twice int GENERATED ALWAYS AS (bin * 2) STORED, is_new bool DEFAULT true,
+        PRIMARY KEY (id, code), CHECK (code <> ''));
+    CREATE INDEX by_bin ON depot."Part;" (bin) WHERE is_new"""
+
+
+def test_the_page_of_a_table(server: Server, console: Console) -> None:
+    console.click("Open the page of orders")
+    console.shows("1 to 50.")
+    console.inspect("table")
+    console.click("Next")
+    expect(console.find("group", "Rows").get_by_role("cell").first).to_have_text("51")
+    console.fill({"Condition": "id = 7 -- one"})
+    console.click("Find")
+    console.shows("1 to 1.")
+    console.inspect("table-structure")
+    console.find("region", "Foreign keys").get_by_role("button", name="public.customers").click()
+    expect(console.find("region", "Referenced by")).to_contain_text("public.orders")
+
+    execute(server, PARTS)
+    console.click("Reload the tables")
+    console.click("Part;")
+    expect(console.find("region", "Indexes")).to_contain_text("by_bin")
+    definition = console.find("region", "Definition").locator("pre").inner_text()
+    assert all(text in definition for text in ('"C"', "CHECK", "REFERENCES depot.bin(id)", "WHERE is_new"))
+    execute(server, f'DROP TABLE depot."Part;"; {definition}')  # the rest shows that the definition is complete
+    console.page.reload()
+
+    def save(button: str = "Save") -> object:
+        console.click(button)
+        expect(console.page.get_by_role("dialog")).to_have_count(0)
+        return execute(server, 'SELECT array_agg(t::text ORDER BY id) FROM ONLY depot."Part;" t')
+
+    console.click("Add row")
+    console.fill({"code": "it's", "bin": "2", "data": "[]"})
+    console.click("Save")
+    console.shows("23503")
+    console.inspect("table-edit")
+    console.fill({"bin": "1"})
+    assert save() == ["(2,it's,none,[],1,2,t)"]
+    execute(server, 'CREATE TABLE depot.child () INHERITS (depot."Part;")')
+    execute(server, "INSERT INTO depot.child (id, code, data, bin) VALUES (2, 'it''s', '[]', 1)")
+    console.click("Edit")
+    console.fill({'a "note': "", "code": "b"})
+    console.find("checkbox", "bin is NULL").check()
+    assert save() == ['(2,b,"",[],,,t)']
+    assert execute(server, "SELECT code FROM depot.child") == "it's"
+
+    expect(console.find("cell", "b")).to_be_visible()
+    console.click("Delete")
+    execute(server, """UPDATE depot."Part;" SET data = '[42]'""")
+    console.click("Delete the row")
+    console.shows("The row was not changed")
+    console.click("Cancel")
+    console.shows("[42]")
+    console.click("Delete")
+    assert save("Delete the row") is None
+    execute(server, "DROP SCHEMA depot CASCADE")
+
+
+def test_a_table_offers_only_what_the_role_may_do(server: Server, console: Console) -> None:
+    execute(server, "CREATE ROLE browser LOGIN; GRANT SELECT (id, name) ON products TO browser")
+    console.click("Sign out")
+    console.sign_in({"Role": "browser"})
+    console.click("Open the page of products")
+    expect(console.find("group", "Rows").get_by_role("columnheader")).to_have_text(["id", "name"])
+    expect(console.find("button", "Add row")).to_have_count(0)
+    console.click("orders")
+    console.shows("Your role may not read them")
+
+
 # ── the dsql profiles and `boreal serve` ────────────────────────────────────────────────────────────────────────────
 
 
@@ -610,6 +686,13 @@ def test_dsql_profiles(profile: str, open_console: Open) -> None:
         console.click("Undo the transaction")
         console.shows("was undone")
         assert execute(server, "SELECT count(*) FROM t") == 0
+        execute(server, "INSERT INTO t VALUES (3)")
+        console.visit("Tables")
+        console.click("t")
+        console.click("Edit")
+        console.fill({"id": "4"})
+        console.click("Save")
+        expect(console.find("cell", "4")).to_be_visible()
         console.page.close()
 
 

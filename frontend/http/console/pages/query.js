@@ -10,6 +10,7 @@ import { Results } from "../query/results.js";
 import { TimeTravel, asOfClause } from "../query/time_travel.js";
 import { inNewSession, isStrict } from "../server.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { showTable } from "./tables.js";
 
 const ROWS_MAX = 100_000;
 const RECENT_MAX = 50;
@@ -115,7 +116,7 @@ export function QueryPage({ account, hidden }) {
   return html`
     <div class="query" hidden=${hidden}>
       <h1 class="unseen">Query</h1>
-      <${ObjectTree} objects=${objects} onPreview=${(sql) => run("run", { sql })} />
+      <${ObjectTree} objects=${objects} onChoose=${showTable} onPreview=${(sql) => run("run", { sql })} />
       <div class="workspace">
         <div class="toolbar">
           <button class="primary" aria-disabled=${isRunning} title="${MODIFIER}+Enter" onClick=${() => run("run")}>

@@ -17,7 +17,9 @@ function piecesOf(text) {
   return start.split(CONTROL).map((piece, place) => (place % 2 ? escape(piece) : piece));
 }
 
-const line = (text) => piecesOf(text).map((piece, place) => (place % 2 ? html`<mark>${piece}</mark>` : piece));
+/** Show the start of a text on one line. */
+export const line = (text) =>
+  piecesOf(text).map((piece, place) => (place % 2 ? html`<mark>${piece}</mark>` : piece));
 
 /** Return CSS column widths that fit a sample of the rows. */
 function columnWidths({ columns, rows }) {

@@ -10,15 +10,19 @@ export async function loadObjects(connection) {
   return rows.map((row) => ({ ...row, readable: row.readable === "t", columns: JSON.parse(row.columns ?? "[]") }));
 }
 
-/** `objects` is the result of `usePolling`. `onPreview` receives a query for the first rows of a table. */
-export function ObjectTree({ objects, onPreview }) {
+/**
+ * Show `objects`, which is a result of `usePolling`. `onChoose` receives the qualified name of a table.
+ *
+ * With `onPreview`, which receives a query for the first rows, a click on a name shows the columns instead.
+ */
+export function ObjectTree({ objects, ...choice }) {
   const [filter, setFilter] = useState("");
   function tree(all) {
     const found = all.filter(({ qualified }) => qualified.toLowerCase().includes(filter.toLowerCase()));
     const schemas = [...Map.groupBy(found, ({ schema }) => schema)].map(([schema, members]) => html`
       <details key=${schema} open=${schema !== "sys" || filter !== ""}>
         <summary><${Icon} name="chevron" /><span>${schema}</span></summary>
-        <ul>${members.map((each) => html`<${Relation} key=${each.name} ...${each} onPreview=${onPreview} />`)}</ul>
+        <ul>${members.map((each) => html`<${Relation} key=${each.name} ...${each} ...${choice} />`)}</ul>
       </details>`);
     if (filter) return found.length ? schemas : html`<${Empty} title="No table matches" />`;
     const isEmpty = all.every(({ schema }) => schema === "sys");
@@ -35,20 +39,23 @@ export function ObjectTree({ objects, onPreview }) {
     </aside>`;
 }
 
-function Relation({ name, kind, qualified, readable, columns, onPreview }) {
+function Relation({ name, kind, qualified, readable, columns, chosen, onChoose, onPreview }) {
   const [isOpen, setIsOpen] = useState(false);
   const details = () => columns.map(([column, type, isKey]) => html`
     <li title="${column} ${type}${isKey ? ", primary key" : ""}">
       <span class=${isKey ? "key" : ""}>${column}</span><span class="muted">${type}</span>
     </li>`);
+  const choose = () => onChoose(qualified);
+  const action = onPreview ? { "aria-expanded": isOpen, onClick: () => setIsOpen(!isOpen) } : { onClick: choose };
   return html`
     <li>
       <div class="relation">
-        <button class="plain" aria-expanded=${isOpen} onClick=${() => setIsOpen(!isOpen)}
+        <button class="plain" aria-current=${qualified === chosen} ...${action}
           title=${readable ? qualified : `Your role may not read ${qualified}`}>
           <${Icon} name=${!readable ? "lock" : kind === "v" ? "view" : "table"} /><span>${name}</span>
         </button>
-        ${readable && html`
+        ${onPreview && html`<${IconButton} icon="tables" label="Open the page of ${name}" onClick=${choose} />`}
+        ${onPreview && readable && html`
           <${IconButton} icon="run" label="Show rows of ${name}"
             onClick=${() => onPreview(`SELECT * FROM ${qualified} LIMIT 100`)} />`}
       </div>
