@@ -177,7 +177,7 @@ def test_cluster_subcommands_end_to_end(tmp_path: Path) -> None:
         assert f"delete {tmp_path}" in output.read_text()
         again = boreal("start", *data).stderr
         assert f"already running, as process {process.pid}" in again
-        assert f"`boreal cluster status --data {tmp_path}`" in again
+        assert f"`boreal status --data {tmp_path}`" in again
         assert boreal("pause", "n3", *data).stdout == "n3 is paused\n"
         assert boreal("kill", "n2", *data).stdout == "n2 was killed\n"
         done = boreal("status", "--json", *data)

@@ -38,7 +38,7 @@ class Unavailable(BorealError):
     """Another host of the fleet, or its system cluster, cannot carry out a request at present."""
 
     sqlstate = "57P03"
-    next_step = "Check the hosts with `boreal fleet status`."
+    next_step = "Check the hosts with `boreal status`."
 
 
 class Presence(msgspec.Struct, frozen=True):

@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from deploy.server.config import Config, ConfigError, load
+from deploy.tools.cli.discovery import node_directory
 from deploy.tools.cli.errors import describe
 from deploy.tools.cli.options import file_option, option
 from journal.system import require_linux
@@ -78,6 +79,8 @@ def _settings(file: Path | None, data: str | None) -> tuple[Config, str]:
     """
     if file is None and data is None and INSTALLED.exists():
         file = INSTALLED
+    elif file is None and data is None and "BOREAL_DATA_DIRECTORY" not in os.environ:
+        data = str(node_directory(None))
     try:
         return load(file, os.environ, {"data_directory": data}), ""
     except ConfigError as error:

@@ -40,10 +40,7 @@ from deploy.server.node.exit_status import EXIT_ERROR
 from journal import system
 from journal.errors import BorealError, CorruptData, NodeFatal
 
-_RUNNING_HINT = (
-    "Check the address and that the node is running. `boreal start` starts a node; for a local cluster, run "
-    "`boreal cluster status`."
-)
+_RUNNING_HINT = "Check the address and that the node is running. `boreal start` starts one, and `boreal serve` a fleet."
 _ERRNO_HINTS = {
     (errno.ENOENT,): "Check the path.",
     (errno.EACCES, errno.EPERM): "Run the command as a user who has access, or choose another path or port.",
@@ -176,12 +173,12 @@ def _specific_hint(error: BaseException) -> str | None:
     if own := vars(error).get("next_step"):  # advice for this very error, and not just for its class
         return str(own)
     if "holds no journal" in str(error):
-        return _running_demos().lstrip()
+        return _demo_hints().lstrip()
     if re.search("`boreal |pip install|apt-get install", str(error)):
         return ""
     for cause in reversed(list(_causes(error))):
         if isinstance(cause, NoNode):
-            return f"Name the node's data directory with --data; `boreal start` prints it.{_running_demos()}"
+            return f"Name the node's data directory with --data; `boreal start` prints it.{_demo_hints()}"
         if isinstance(cause, ssl.SSLCertVerificationError):
             return "Name the CA's certificate (--ca or sslrootcert), and use a host name that the certificate lists."
         if isinstance(cause, ssl.SSLError):
@@ -199,17 +196,21 @@ def _specific_hint(error: BaseException) -> str | None:
     return 'See "The node exits" in docs/guides/troubleshoot.md.' if isinstance(error, NodeFatal) else None
 
 
-def _running_demos() -> str:
-    """Return a line with the directory of each running demo, for a command that found no node in its own.
-
-    The user must choose one, because such a command may stop or change the node.
-    """
-    demos = ""
+def running_demos() -> dict[Path, int]:
+    """Return the process ID of each demo of this user, by its temporary directory."""
+    demos = {}
     for directory in Path(tempfile.gettempdir()).glob(f"{DEMO_PREFIX}*"):
         with suppress(FileNotFoundError, NotADirectoryError):  # the demo has just ended, or this is not one
             if directory.lstat().st_uid == os.getuid() and (process := holder(directory)) is not None:
-                demos += f"\nFor `boreal demo` with process ID {process}, use --data {shlex.quote(str(directory))}"
+                demos[directory] = process
     return demos
+
+
+def _demo_hints() -> str:
+    return "".join(
+        f"\nFor `boreal demo` with process ID {process}, use --data {shlex.quote(str(directory))}"
+        for directory, process in running_demos().items()
+    )
 
 
 def _command_path() -> str:

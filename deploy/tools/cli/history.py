@@ -14,9 +14,17 @@ import msgspec
 from deploy.server.admin.api import ControlError, ErasureOrder, ErasureStatus, keep_awake, send_erasure_request
 from deploy.server.data.branches import update_branches
 from deploy.tools.cli.backup import open_backup
-from deploy.tools.cli.discovery import NODE_DIRECTORY, admin_directory, running_directory
+from deploy.tools.cli.discovery import admin_directory, node_directory
 from deploy.tools.cli.errors import CommandError, NumberRange, explain
-from deploy.tools.cli.options import directory_option, json_option, option, seconds_option
+from deploy.tools.cli.options import (
+    DefaultCommandGroup,
+    become_account,
+    cluster_option,
+    directory_option,
+    json_option,
+    option,
+    seconds_option,
+)
 from deploy.tools.cli.sql import connection_options, find_target, run_statements
 from journal.errors import BorealError
 
@@ -33,9 +41,9 @@ _STATES = {
 }
 
 
-@click.group()
+@click.group(cls=DefaultCommandGroup, no_args_is_help=False)
 def history() -> None:
-    """Show recent changes, or erase deleted and overwritten data."""
+    """Show recent changes (the default), or erase deleted and overwritten data."""
 
 
 @history.command()
@@ -62,6 +70,7 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
 @directory_option(
     "--data", help="Directory of a running node, of a member that is not a witness, or of a local cluster."
 )
+@cluster_option
 @click.option("--expire-slots", is_flag=True, help="Invalidate the slots and webhooks that need older changes.")
 @click.option(
     "--expire-backups",
@@ -87,6 +96,7 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
 def erase(
     before: str | None,
     data: Path | None,
+    cluster: str | None,
     expire_slots: bool,
     expire_backups: bool,
     targets: tuple[str, ...],
@@ -104,7 +114,8 @@ def erase(
     """
     from deploy.server.backup.listing import exact_time
 
-    directory = admin_directory(data or running_directory() or NODE_DIRECTORY)
+    become_account(directory := node_directory(data, cluster))
+    directory = admin_directory(directory)
     before_us = _parse_time(before) if before is not None else 0
     losses = [f"erase all history before {before}"] if before_us else []
     losses += ["invalidate the slots that need it"] * expire_slots + ["delete earlier restore points"] * expire_backups

@@ -135,7 +135,7 @@ def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
 @_inventory
 @json_option
 def hosts_status(inventory: Path, as_json: bool) -> None:
-    """Show what `boreal fleet status` shows on the first host that answers.
+    """Show what `boreal status` shows on the first host that answers.
 
     Exit status: 0 if any one host may be stopped; 1 otherwise.
     """

@@ -131,7 +131,7 @@ def test_the_command_line_reaches_every_region(fleet: Fleet) -> None:
     assert name in run("list-clusters", "--region", OHIO)
     assert second["endpoint"] in run("get-cluster", second["arn"], "--region", EAST)
     assert run("sql", second["endpoint"], "--plain", "-c", "TABLE t") == "7\n"
-    assert "boreal fleet status ID" in boreal("sql", "--data", fleet.data(0) / "clusters" / name / "data", status=1)
+    assert "boreal status ID" in boreal("sql", "--data", fleet.data(0) / "clusters" / name / "data", status=1)
 
 
 def test_http_is_relayed(fleet: Fleet) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import random
+import shutil
 import socket
 import threading
 import time
@@ -209,6 +210,8 @@ def test_a_fleet_on_one_machine(tmp_path: Path) -> None:
             began = time.monotonic()
             connection.execute("SELECT 1")
             assert time.monotonic() - began >= 0.05  # the first host relays it to the other region
+    (service.directory / "serve-options.json").unlink()  # like a directory of an earlier release
+    shutil.rmtree(service.directory / "launcher")
     assert "belongs to a fleet" in boreal("serve", "--data", service.directory, status=1)
     assert "earlier --regions" in boreal("serve", "--data", service.directory, "--regions", EAST, status=1)
     with Service(tmp_path, *flags) as service, service.connect(cluster, token) as connection:

@@ -70,9 +70,12 @@ start --config text | line 1 | must be TOML
 start --config junk | is a directory | Name a file
 start --config wrong.toml | pg_port: must be an integer, not a string | Correct the setting
 demo --pg-port 99999 | pg_port: must be an integer <= 65535 | Correct the setting
-history show products | not a postgresql:// URL | ROLE@HOST
+history show db:5433 | not a postgresql:// URL | ROLE@HOST
+data history --cluster shop | no service is running in boreal-service | `boreal serve`
+sql --cluster shop -p 1 | cluster shop excludes | --port
+status shop --url http://host | in only one way | CLUSTER
 verify --data missing | holds no journal | --data
-stop | No such command | `boreal stop`
+cluster stop --data missing | no node is running | --data
 drain --data missing | no node is running | --data
 drain --data text | not a directory | Name a directory
 member lead --data missing | no node is running | `boreal start`
@@ -80,7 +83,7 @@ member remove n1 --data junk | not in the expected format | `boreal status`
 backup target --data cluster | holds a local cluster | cluster/n1/data
 status --data cluster | is not running | `boreal sandbox start`
 storage drain s1 --data cluster | is not running | `boreal sandbox start`
-cluster start --data cluster --gateways 2 --set cache_bytes=5 | --gateways is 0, not 2; cache_bytes is | cluster join
+cluster start --data cluster --gateways 2 --set cache_bytes=5 | --gateways is 0, not 2; cache_bytes is | sandbox join
 cluster start --data text | already exists | another path
 cluster start --data new --set color=red | there is no setting color | Correct the setting
 cluster status --data junk | cluster.json is damaged | new directory
@@ -99,7 +102,7 @@ backup verify junk --key text | does not contain | `boreal data backup key`
 backup expire junk --keep nan | nan is not a number | --help
 backup key text | already exists | another path
 restore junk --data new | is damaged | another copy
-restore junk --at soon | neither a position nor a time | `boreal data restore --help`
+restore junk --at soon | neither a position nor a time | `boreal restore --help`
 hosts status wrong.toml | there is no setting pg_port | Correct the setting
 hosts check binary | not valid UTF-8 | convert it
 """
@@ -225,11 +228,12 @@ def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: py
 
 
 def test_the_help_lists_every_command_once_with_its_whole_summary() -> None:
-    sections = CliRunner().invoke(main, ["--help"], terminal_width=60).output.partition("Run a database:")[2]
+    sections = CliRunner().invoke(main, ["--help"], terminal_width=60).output.partition("Run a node or a fleet:")[2]
     assert sorted(re.findall(r"^  (\S+)", sections, re.MULTILINE)) == sorted(
         name for name, each in main.commands.items() if not each.hidden
     )
     assert "..." not in sections
+    assert sum(not each.hidden for each in main.commands.values()) <= 16
 
 
 def test_every_command_reports_its_errors() -> None:

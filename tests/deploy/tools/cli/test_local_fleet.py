@@ -1,0 +1,104 @@
+"""The commands find a local fleet and its clusters without options, whichever region has failed.
+
+Method: one real fleet runs in the working directory. The commands run in this process, except those that change it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import psycopg
+import pytest
+from click.testing import CliRunner
+
+from deploy.tools.cli.discovery import fleet_client
+from deploy.tools.cli.main import main
+from loadtest.service import wait_until
+from loadtest.target import foreign_environment
+from tests.deploy.tools.cli.terminal import ROOT, paste
+
+pytestmark = pytest.mark.long
+BOREAL = f"{sys.executable} -m deploy.cli"
+
+
+@pytest.fixture(autouse=True)
+def _working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def boreal(command: str, status: int | None = 0) -> str:
+    result = CliRunner().invoke(main, shlex.split(command), prog_name="boreal", catch_exceptions=False)
+    assert status in (None, result.exit_code), result.output
+    return result.output
+
+
+@contextlib.contextmanager
+def running(command: str, **variables: str) -> Iterator[str]:
+    """Yield the first line that a server prints, and then end it with `boreal stop`."""
+    words, environment = shlex.split(f"{BOREAL} {command}"), foreign_environment() | {"PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True, env=environment | variables) as process:
+        assert process.stdout is not None
+        try:
+            assert "ready" in (line := process.stdout.readline())
+            yield line
+            boreal("stop")
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
+
+
+def states() -> dict[str, str]:
+    return {each["host"]["region"]: each["state"] for each in json.loads(boreal("status --json", None))["hosts"]}
+
+
+def write(number: int) -> None:
+    """Insert a row, and retry during an election."""
+    wait_until(lambda: "INSERT 0" in boreal(f"sql shop 'INSERT INTO t VALUES ({number}) ON CONFLICT DO NOTHING'", None))
+
+
+@pytest.mark.timeout(600)
+def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
+    with running("serve --regions east,ohio,west --zones 1 --pg-port 0 --api-port 0"):
+        fleet_client(None).call("CreateNamedCluster", name="shop", multiRegion=True)
+        url = fleet_client(None).call("GetClusterUrl", name="shop")["url"]
+        boreal("sql shop -c 'CREATE TABLE t (id int PRIMARY KEY)'")
+        assert "--cluster NAME" in boreal("sql -c 'TABLE t'", 1)
+        assert "shoq does not exist" in boreal("sql shoq -c 'TABLE t'", 1)
+        assert "one of east, ohio, west" in boreal("sandbox kill ohio north", 1)
+        assert "does not apply to a fleet" in boreal("sandbox pause ohio", 1)
+
+        boreal("sandbox kill east")
+        write(1)
+        wait_until(lambda: states() == {"east": "silent", "ohio": "up", "west": "up"})
+        assert "witness" in boreal("status shop", 1)
+        assert '{"id": 1}' in boreal("data history --cluster shop")
+        both = f"{BOREAL} sql shop --plain 'TABLE t' && {BOREAL} data backup b --cluster shop"
+        done = paste(f". boreal-service/dsql.env; {both}", directory=tmp_path)
+        assert (done.returncode, done.stdout[:2]) == (0, "1\n"), done.stderr
+        boreal("sandbox revive")
+        wait_until(lambda: set(states().values()) == {"up"})
+
+        boreal("sandbox partition east")
+        wait_until(lambda: states()["east"] == "silent")
+        write(2)
+        boreal("sandbox heal")
+        wait_until(lambda: set(states().values()) == {"up"})
+        boreal("sandbox kill east")
+    assert "`boreal serve`" in boreal("status", 1)
+    with running("serve"), psycopg.connect(url) as connection:
+        assert connection.execute("TABLE t ORDER BY id").fetchall() == [(1,), (2,)]
+        assert fleet_client(None).call("GetClusterUrl", name="shop")["url"] == url
+
+
+def test_a_node_remembers_its_options() -> None:
+    with running("start --profile dsql --pg-host 127.0.0.2 --pg-port 0 --http-port 0"):
+        pass
+    with running("start", BOREAL_PG_HOST="127.0.0.3") as line:
+        assert ".dsql." in line
+        assert " on 127.0.0.3:" in line
