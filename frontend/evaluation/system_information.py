@@ -551,7 +551,7 @@ class SystemInformation(Protocol):
         """Return the earliest timestamptz at which AS OF finds data, or None if nothing has been committed."""
 
     def changes(
-        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
+        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool, is_ddl: bool = False
     ) -> Iterator[list[tuple[Any, ...]]]:
         """Yield the rows of sys.journal that are visible to the transaction and the role, in commit order.
 
@@ -560,6 +560,7 @@ class SystemInformation(Protocol):
         Args:
             columns: The `JournalColumn` values to fill in. All other columns are None.
             is_reversed: Start with the newest transaction.
+            is_ddl: Yield the rows of sys.schema_changes instead.
         """
 
     def undo_statements(self, txid: int) -> Steps[list[str]]:

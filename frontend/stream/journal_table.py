@@ -32,7 +32,8 @@ from journal.event import Event, WriteKind, decode_event, decode_event_head
 from journal.log.event_log import LocatedEvent, LocatedRecord, RecordBoundary
 from journal.log.event_records import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
 from journal.value_chunks import ChunkAssembler
-from storage.catalog.objects import Table
+from storage.catalog.differences import differences
+from storage.catalog.objects import Index, Table
 from storage.encoding import keys
 from storage.encoding.messages import MESSAGES_PREFIX
 from storage.mvcc.catalog_history import CATALOG_PREFIX
@@ -347,6 +348,30 @@ class JournalScan:
             jsonb_object(before, shown.columns, context) if includes_before else None,
             jsonb_object(after, shown.columns, context) if JournalColumn.AFTER in columns else None,
         )
+
+
+class SchemaChangeScan(JournalScan):
+    """One scan of sys.schema_changes. A role sees the objects that it owns, or owned when they were dropped."""
+
+    def _visible_columns(self, relation: StreamedRelation) -> None:
+        return None
+
+    def _reduced(self, event: Event, changes_tables: bool) -> Event:
+        event.writes = [write for write in event.writes if write[0].startswith((CATALOG_PREFIX, MESSAGES_PREFIX))]
+        return event
+
+    def _rows(self, part: Part) -> Iterator[tuple[Any, ...] | None]:
+        principal = self._principal
+        part = part.of(principal.catalog.database_oid)
+        if part.number or part.catalogs_before is None or not part.catalog_before.objects:
+            return
+        objects = part.output_catalog.objects
+        commit = part.position, part.commit_lsn, part.commit_ts + UNIX_EPOCH_MICROSECONDS, part.txid
+        author = part.node, part.user, part.application, part.metadata or None
+        for operation, item in differences(part.catalog_before, part.catalog):
+            if principal.reads_all_history or principal.owns(objects[item.table] if isinstance(item, Index) else item):
+                schema = objects.get(getattr(item, "schema", 0))
+                yield (*commit, *author, schema and schema.name, item.name, operation, item.kind_name)
 
 
 def members(table: Table, numbers: Collection[int]) -> Members:

@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import chain
 from time import perf_counter
 from typing import NamedTuple, TypeVar
 
@@ -42,6 +43,8 @@ from journal.log.event_records import bodies_of
 from journal.proposals.transaction_ids import NODE_BITS
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from journal.value_chunks import ChunkAssembler
+from storage.catalog.catalog import Catalog
+from storage.catalog.differences import emptied_tables, other_changes
 from storage.catalog.objects import MaterializedView, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
@@ -89,8 +92,8 @@ def undo_statements(
 
     Raises:
         SqlError: 42704 if the transaction is not in the journal; 42501 unless the role may read the history of all of
-            its tables; 0A000 if it contained DDL; 54000 if it is too large; 55000 if its rows have changed since, or
-            their old versions are gone.
+            its tables; 0A000 if it contained DDL, unless it only dropped or truncated tables; 54000 if it is too large;
+            55000 if its rows have changed since, or their old versions are gone.
     """
     statements: list[str] = []
     end = perf_counter() + SLICE_SECONDS
@@ -104,11 +107,16 @@ def undo_statements(
 
 
 def _statements(
-    view: StorageView, parts: Iterable[Event | None], context: Context, transaction: Transaction, txid: int
+    view: StorageView, parts: Iterator[Event | None], context: Context, transaction: Transaction, txid: int
 ) -> Iterator[str | None]:
     if context.get_setting("standard_conforming_strings") == "off":  # The session would misread the statements.
         raise SqlError("0A000", "sys.undo_sql is not supported with standard_conforming_strings off")
-    tables = yield from _read_changes(view, parts, context, txid)
+    while (first := next(parts)) is None:
+        yield None
+    if first.catalog_changes:
+        yield (yield from _restore_statement(view, first, parts, context))
+        return
+    tables = yield from _read_changes(view, chain([first], parts), context, txid)
     if not tables:
         raise SqlError("55000", f'transaction {txid} changed no rows in database "{context.database_name}"')
     changed: list[str] = []
@@ -130,6 +138,35 @@ def _statements(
     for table in tables:
         yield from table.statements()
     yield "SET CONSTRAINTS ALL IMMEDIATE;"
+
+
+def _restore_statement(view: StorageView, first: Event, rest: Iterable[Event | None], context: Context) -> Work[str]:
+    """Return RESTORE TABLE for a transaction with DDL, or raise 0A000 if that would not reverse all of it."""
+    _require_retained(view, first)
+    before, after = [
+        view.history.catalogs_at(snapshot).of(context.catalog.database_oid) or Catalog({}, 0)
+        for snapshot in (first.commit_ts - 1, first.commit_ts)
+    ]
+    refusal = f"cannot undo transaction {first.txid} because it"
+    if not (tables := emptied_tables(before, after)):
+        message = f"{refusal} contained DDL other than DROP TABLE and TRUNCATE"
+        raise SqlError("0A000", message, hint="sys.schema_changes lists the objects that it changed.")
+    names = []
+    for table in tables.values():
+        context.principal.require_owner(table)
+        names.append(f"{quote_identifier(before.objects[table.schema].name)}.{quote_identifier(table.name)}")
+    statement = f"RESTORE TABLE {', '.join(names)} BEFORE POSITION {first.position};"
+    others = other_changes(before, after, tables)
+    remaining = {keys.prefix(table.storage, 0): table for table in after.all_of(Table)}
+    for event in chain([first], rest):
+        yield None
+        for key, _, _ in event.writes if event is not None else ():
+            if (written := remaining.pop(key[: keys.PREFIX_LENGTH], None)) is not None:
+                others.append(f'write to table "{written.name}"')
+    if others:
+        message, hint = f"{refusal} did more than drop or truncate tables", f"To get only them back, run: {statement}"
+        raise SqlError("0A000", message, detail="\n".join(others[:KEYS_SHOWN_MAX]), hint=hint)
+    return statement
 
 
 # ── reading the transaction ─────────────────────────────────────────────────────────────────────────────────────────
@@ -171,8 +208,6 @@ def _read_changes(
         yield None
         if event is None:
             continue
-        if event.catalog_changes:
-            raise SqlError("0A000", f"cannot undo transaction {txid} because it contained DDL or TRUNCATE")
         if not event.part:
             _require_retained(view, event)
             catalog = view.history.catalogs_at(event.commit_ts).of(context.catalog.database_oid)

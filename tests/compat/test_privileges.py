@@ -16,6 +16,7 @@ from frontend.services.plans.plan_cache import PLANNABLE
 from frontend.session.commands import dispatch
 from frontend.session.commands.ddl import DDL_STATEMENTS
 from frontend.sql.parser import ast
+from frontend.sql.parser.commands.restore import RestoreTable
 from frontend.sql.parser.statements import parse
 from tests.compat import privilege_matrix
 from tests.compat.privilege_matrix import STATEMENTS, Case
@@ -41,6 +42,7 @@ KEY_CHECKS = "INSERT INTO child VALUES (2, 5)"
 """Boreal checks foreign keys even if the referenced table's owner has revoked its own privileges."""
 
 EXEMPT_STATEMENTS: dict[type[ast.Statement], str] = {
+    RestoreTable: "PostgreSQL lacks it; see test_restore_table.py",
     ast.AsOfQuery: "its query asks",
     ast.SetTransaction: "the session's own",
     ast.SetConstraints: "the transaction's own",

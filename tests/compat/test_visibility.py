@@ -23,6 +23,7 @@ PUBLICLY_READABLE = {
     "sys.journal": "changes of tables that the role may read",
     "sys.jobs": "what others have asked for without its details",
     "sys.ranges": "has rows for members of pg_read_all_stats only",
+    "sys.schema_changes": "changes of objects that the role owns",
     "sys.sessions": "process IDs, which pg_stat_activity shows every role, too, and their nodes",
     "sys.settings": "a role's own settings, without those that pg_settings hides",
     "sys.statements": "those of the roles whose sessions the role may see",

@@ -112,7 +112,7 @@ def execute(
     """Run statements in one transaction and commit it. Use `try_change` first.
 
     Returns the transaction's `txid`. The transaction is labeled, so `history` with `own` finds it. `undo` can reverse
-    its row changes, but not DDL or TRUNCATE. After an error nothing is committed; retry if the sqlstate is 40001.
+    its row changes, but not most DDL. After an error nothing is committed; retry if the sqlstate is 40001.
     """
     with call.session("off", reason=reason) as session:
         session.value("BEGIN")
@@ -212,8 +212,8 @@ def undo(
 ) -> dict[str, object]:
     """Show the SQL that reverses a committed transaction or, with `apply`, reverse it.
 
-    Fails, with the keys, if later transactions changed the same rows; undo those first. A transaction with DDL cannot
-    be undone. If writes are not allowed, a person can apply the result with `boreal undo TXID`.
+    Fails, with the keys, if later transactions changed the same rows; undo those first. Of DDL, only DROP TABLE and
+    TRUNCATE can be undone. If writes are not allowed, a person can run `boreal undo TXID`.
     """
     reason = f"undo of transaction {txid}"
     with call.session("off" if apply else "on", reason=reason) as session:

@@ -18,6 +18,7 @@ from frontend.modules import import_all
 from frontend.offload.tasks import TICK, Signal, is_sleep
 from frontend.services.index_derivation import derive_index
 from frontend.session.commands.transactions import require_outside_block
+from frontend.session.state.as_of import commit_ts_of
 from frontend.session.state.client import clients_of
 from frontend.session.state.table_locks import checks_below, checks_of, take_locks
 from frontend.settings.settings import split_identifiers
@@ -34,8 +35,11 @@ from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
+from frontend.sql.parser.commands.restore import RestoreTable
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import CatalogObject, Schema, Table
 from storage.catalog.partitions import all_parents, ancestors, has_columns_of, parents_of, partitions_of
+from storage.encoding.messages import ERASURE_KEY
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -43,7 +47,6 @@ if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.transaction.transaction import Transaction
     from journal.event import Write
-    from storage.catalog.catalog import Catalog
     from storage.catalog.databases import Catalogs
     from storage.mvcc.index_jobs import Job
 
@@ -80,6 +83,28 @@ class SessionEnvironment:
     @property
     def has_several(self) -> bool:
         return self._client.block.has_several
+
+    def commit_ts(self, position: int) -> int:
+        """Return the commit timestamp (µs) of a journal position. Raise 22023 unless the transaction can see it."""
+        found = (
+            commit_ts_of(self._client.context, position)
+            if 0 < position <= self._client.view.frontier.position
+            else None
+        )
+        if found is None or found > self._client.block.settle(self.transaction.snapshot):
+            raise SqlError("22023", f"position {position} is not in the journal")
+        return found
+
+    def require_retained(self, snapshot: int) -> None:
+        """Raise 72000 if row versions of a snapshot (µs) have expired, or if their erasure has been requested."""
+        view = self._client.view
+        if snapshot < max(view.horizon, int.from_bytes(view.store.get(ERASURE_KEY, view.snapshot) or b"")):
+            raise SqlError("72000", "snapshot too old", detail="The rows are older than retention_hours, or erased.")
+
+    def catalog_at(self, snapshot: int) -> Catalog:
+        """Return the database's catalog at an earlier snapshot (µs). Raise as `require_retained` does."""
+        self.require_retained(snapshot)
+        return self._client.view.history.catalogs_at(snapshot).of(self.draft.catalog.database_oid) or Catalog({}, 0)
 
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
@@ -142,7 +167,7 @@ _RUN_QUERIES = (ast.CreateMaterializedView, ast.RefreshMaterializedView, ast.Tru
 
 _ON_PRIVILEGES = (
     ast.Grant, ast.GrantRole, ast.IamGrant, ast.AlterDefaultPrivileges, ast.CreateRole, ast.AlterRole,
-    ast.AlterRoleSetting, ast.DropRole, ast.DropOwned, ast.ReassignOwned, ast.SecurityLabel,
+    ast.AlterRoleSetting, ast.DropRole, ast.DropOwned, ast.ReassignOwned, ast.SecurityLabel, RestoreTable,
 )  # fmt: skip
 """The statements that need the current catalog, because their effect depends on records that they do not write."""
 

@@ -212,7 +212,7 @@ def _closed(context: SessionContext, wanted_us: int) -> bool:
     return closed_us is None or wanted_us <= closed_us
 
 
-def _commit_ts(context: SessionContext, position: int) -> int | None:
+def commit_ts_of(context: SessionContext, position: int) -> int | None:
     """Return `History.commit_ts`. A forked worker asks the node, which may have to ask a journal member."""
     worker_side = context.services.workers.worker_side
     if worker_side is None:
@@ -225,7 +225,7 @@ def _snapshot(context: SessionContext, clause: ast.AsOf, wanted: int) -> int:
     """Return the snapshot for a target timestamp or position. Raise 72000 if it is no longer retained."""
     view = context.services.view
     if clause.kind == "position":
-        found = _commit_ts(context, wanted) if wanted else 0
+        found = commit_ts_of(context, wanted) if wanted else 0
         if found is None:
             raise SqlError(
                 "72000",

@@ -46,7 +46,7 @@ from frontend.sql.compiler.triggers import NO_ACTION
 from frontend.sql.ddl.sequence_allocator import state_key
 from frontend.sql.ddl.table_parts.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
-from frontend.stream.journal_table import JournalScan
+from frontend.stream.journal_table import JournalScan, SchemaChangeScan
 from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.messages import emit_message, queue_notification
@@ -152,15 +152,16 @@ class SessionInformation:
         return self._client.services.backend.history.commit_ts(position)
 
     def changes(
-        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
+        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool, is_ddl: bool = False
     ) -> Iterator[list[tuple[Any, ...]]]:
-        """Return the rows of sys.journal, in batches."""
+        """Return the rows of sys.journal or sys.schema_changes, in batches."""
         client = self._client
         transaction = client.block.current()
         if transaction.serializable:
             transaction.reads.ranges.append(ALL_TABLES)
         first, last = self.journal_span(wanted, client.block.settle(transaction.snapshot))
-        history = JournalScan(client.view, self.journal_records, client.context, wanted, columns)
+        scan = SchemaChangeScan if is_ddl else JournalScan
+        history = scan(client.view, self.journal_records, client.context, wanted, columns)
         return history.batches(first, last, is_reversed=is_reversed)
 
     def undo_statements(self, txid: int) -> Steps[list[str]]:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from frontend.sql.plan import logical
     from frontend.transaction.transaction import Transaction
     from journal.event import Write
+    from storage.catalog.catalog import Catalog
     from storage.catalog.databases import Catalogs
     from storage.catalog.objects import CatalogObject
     from storage.mvcc.index_jobs import Job
@@ -104,6 +105,15 @@ class DdlEnvironment(Protocol):
     @property
     def has_several(self) -> bool:
         """Return True if further statements may follow in this transaction."""
+
+    def commit_ts(self, position: int) -> int:
+        """Return the commit timestamp (µs) of a journal position. Raise 22023 unless the transaction can see it."""
+
+    def require_retained(self, snapshot: int) -> None:
+        """Raise 72000 if row versions of a snapshot (µs) have expired, or if their erasure has been requested."""
+
+    def catalog_at(self, snapshot: int) -> Catalog:
+        """Return the database's catalog at an earlier snapshot (µs). Raise as `require_retained` does."""
 
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the transaction has pending deferred constraint checks on rows of the table."""

@@ -143,6 +143,11 @@ def state_row(sequence: Sequence, last: int, is_called: bool) -> tuple[bytes, by
     return state_key(sequence.oid, sequence.generation), _encode(StoredPosition(last, is_called))
 
 
+def position_in(sequence: Sequence, row: bytes | None) -> StoredPosition:
+    """Return the position in a sequence's state row, or its first position if it has no row."""
+    return _decode(row) if row else _first_position(sequence)
+
+
 def is_reservation(proposal: Proposal) -> bool:
     """Check whether a proposal only reserves a block of values, which leaves the blocks of other nodes valid."""
     if len(proposal.writes) != 1 or len(proposal.locks) != 1:

@@ -452,6 +452,7 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("cross_region_lock_ms", 701),
     ),
 }
+_SYS_COLUMNS["schema_changes"] = (*_SYS_COLUMNS["journal"][:9], ("name", 25), ("operation", 25), ("kind", 25))
 
 
 @cache

@@ -122,6 +122,16 @@ _NAMES = (JournalColumn.SCHEMA, JournalColumn.TABLE)
 @batches_of("sys", "journal", conditioned=("position", "lsn", "committed_at", "schema", "table"), order="position")
 def _journal(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
     """Every row change in commit order, with its author and time. See [Change history](../guides/history.md)."""
+    return context.system.changes(_journal_range(reading), reading.columns, is_reversed=reading.is_reversed)
+
+
+@batches_of("sys", "schema_changes", conditioned=("position", "committed_at"), order="position")
+def _schema_changes(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
+    """The objects that DDL has created, altered or dropped. See [Change history](../guides/history.md#ddl)."""
+    return context.system.changes(_journal_range(reading), frozenset(), is_reversed=reading.is_reversed, is_ddl=True)
+
+
+def _journal_range(reading: VirtualScanRequest) -> JournalRange:
     ranges = dict.fromkeys(_RANGES, _EVERYTHING)
     names: dict[JournalColumn, frozenset[str] | None] = dict.fromkeys(_NAMES)
     for condition in reading.conditions:
@@ -135,14 +145,13 @@ def _journal(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row
             names[column] = wanted if before is None else wanted & before
     low, high = ranges[JournalColumn.COMMITTED_AT]
     times = low - UNIX_EPOCH_MICROSECONDS, high - UNIX_EPOCH_MICROSECONDS
-    wanted_range = JournalRange(
+    return JournalRange(
         ranges[JournalColumn.POSITION],
         ranges[JournalColumn.LSN],
         times,
         names[JournalColumn.SCHEMA],
         names[JournalColumn.TABLE],
     )
-    return context.system.changes(wanted_range, reading.columns, is_reversed=reading.is_reversed)
 
 
 @batches_of("sys", "conflicts", conditioned=("occurred_at",))

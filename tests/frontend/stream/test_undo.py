@@ -327,8 +327,8 @@ def test_what_cannot_be_undone_is_refused(node: Server, db: Connection) -> None:
         undo_sql(db, commit(db, ACCOUNTS))
     for ddl in "alter table account alter balance type int", "truncate account", "drop table account":
         txid = commit(db, "update account set balance = 1; insert into account select count(*) + 10 from account")
-        with pytest.raises(errors.FeatureNotSupported, match="DDL or TRUNCATE"):
-            undo_sql(db, commit(db, ddl))
+        with pytest.raises(errors.FeatureNotSupported, match="DDL other than|more than drop or truncate"):
+            undo_sql(db, commit(db, ddl, f"create table {ddl.split()[0]}_too ()"))
         with pytest.raises(errors.ObjectNotInPrerequisiteState, match="dropped, truncated or rewritten"):
             undo_sql(db, txid)
     for txid in commit(db), 0, -1, 2**63 - 1, -(2**63):

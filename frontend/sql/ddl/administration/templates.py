@@ -87,7 +87,9 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
         for item in source.objects.values()
         if not isinstance(item, Role | Database | InstalledType)
     ]
-    numbers = _new_numbers(draft, [*items, *database.default_acls])
+    # In the initial databases, `public` has an OID below FIRST_USER_OID.
+    schemas = [item.oid for item in items if isinstance(item, Schema)]
+    numbers = new_numbers(draft, {*oids_in((*items, *database.default_acls)), *schemas})
     draft.put(
         msgspec.structs.replace(
             made,
@@ -95,11 +97,10 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
             default_acls=tuple([_renumbered(acl, numbers) for acl in database.default_acls]),
         )
     )
-    values = _Values(source, numbers)
+    values = Renumbering(source, numbers)
     copies: list[CatalogObject] = []
     for item in items:
-        stored = {each: values.definition(each.stored) for each in definitions_of(item)}
-        copy = _renumbered(with_definitions(item, stored) if stored else item, numbers)
+        copy = values.record(item)
         if isinstance(copy, Table):
             copy = msgspec.structs.replace(copy, storage=draft.new_storage_id(copy.oid))
         elif isinstance(copy, Schema | Publication | Extension):
@@ -123,11 +124,8 @@ def _types_of(source: Catalog, extension: Extension) -> tuple[InstalledType, ...
     )
 
 
-def _new_numbers(draft: CatalogDraft, items: list[Any]) -> dict[int, int]:
-    """Map each OID in these records to a newly allocated OID, preserving their order."""
-    found = {oid for item in items for oid in _oids(item, is_oid=False)}
-    # In the initial databases, `public` has an OID below FIRST_USER_OID.
-    found |= {item.oid for item in items if isinstance(item, Schema)}
+def new_numbers(draft: CatalogDraft, found: set[int]) -> dict[int, int]:
+    """Map each of these OIDs to a newly allocated OID, preserving their order."""
     numbers = {oid: draft.new_oid() for oid in sorted(found) if not type_oids.is_user_type(oid)}
     types = {type_oids.element_of(oid) or oid for oid in found if type_oids.is_user_type(oid)}
     for oid in sorted(types, key=type_oids.number_of):
@@ -139,13 +137,14 @@ def _new_numbers(draft: CatalogDraft, items: list[Any]) -> dict[int, int]:
     return numbers
 
 
-def _oids(value: Any, *, is_oid: bool) -> Iterator[int]:
+def oids_in(value: Any, *, is_oid: bool = False) -> Iterator[int]:
+    """Yield the OIDs of user objects in the `OID_FIELDS` of a record, or of a tuple of records."""
     if isinstance(value, msgspec.Struct):
         for name in value.__struct_fields__:
-            yield from _oids(getattr(value, name), is_oid=name in OID_FIELDS)
+            yield from oids_in(getattr(value, name), is_oid=name in OID_FIELDS)
     elif isinstance(value, tuple):
         for part in value:
-            yield from _oids(part, is_oid=is_oid)
+            yield from oids_in(part, is_oid=is_oid)
     elif is_oid and isinstance(value, int) and value >= FIRST_USER_OID:
         yield value
 
@@ -160,8 +159,8 @@ def _renumbered(value: Any, numbers: dict[int, int], *, is_oid: bool = False) ->
     return numbers.get(value, value) if is_oid else value
 
 
-class _Values:
-    """Renumbers the `_REFERENCES` in values of the template, at any depth."""
+class Renumbering:
+    """Renumbers the records of a catalog, and the `_REFERENCES` in its values at any depth."""
 
     def __init__(self, catalog: Catalog, numbers: dict[int, int]) -> None:
         self.catalog, self.numbers = catalog, numbers
@@ -182,6 +181,12 @@ class _Values:
         if not any(fields):
             return None
         return lambda row: row and type(row)(each(v) if each else v for each, v in zip(fields, row, strict=True))
+
+    def record(self, item: CatalogObject) -> CatalogObject:
+        """Return a record with the OIDs of the copy."""
+        stored = {each: self.definition(each.stored) for each in definitions_of(item)}
+        copy: CatalogObject = _renumbered(with_definitions(item, stored) if stored else item, self.numbers)
+        return copy
 
     def definition(self, stored: str) -> str:
         """Return a stored definition with the references of the copy."""
@@ -206,7 +211,7 @@ def _refuse(what: str) -> NoReturn:
     )
 
 
-def _row_renumberer(values: _Values, table: Table) -> Renumberer | None:
+def _row_renumberer(values: Renumbering, table: Table) -> Renumberer | None:
     """Return a function that renumbers the `_REFERENCES` in a stored row, or None if the table has no such columns.
 
     The function raises 0A000 for a value that is part of a key, because index entries are copied as they are. So are

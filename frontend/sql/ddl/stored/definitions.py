@@ -105,13 +105,17 @@ def with_calls_resolved(catalog: Catalog, names: Iterable[str]) -> dict[int, Cat
     """Return a catalog's objects, with references added to the definitions that may call routines of these names."""
     words, objects = _words(names), dict(catalog.objects)
     for item in catalog.naming(words) if words else ():
-        changed = {
-            each: joined(each.stored, known_references(catalog, registry, plain_context(catalog), item, each))
-            for each in _without_references(item, words)
-        }
-        if changed:
-            objects[item.oid] = with_definitions(item, changed)
+        objects[item.oid] = with_references(catalog, item, words)
     return objects
+
+
+def with_references(catalog: Catalog, item: CatalogObject, words: Iterable[str] = ("",)) -> CatalogObject:
+    """Return an object with references added to the definitions that lack them and contain one of `words`."""
+    changed = {
+        each: joined(each.stored, known_references(catalog, registry, plain_context(catalog), item, each))
+        for each in _without_references(item, set(words))
+    }
+    return with_definitions(item, changed) if changed else item
 
 
 def _words(names: Iterable[str]) -> set[str]:

@@ -367,7 +367,7 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
     found = names.require_relation(environment, reference.relation)
     if not isinstance(found, Table) or isinstance(found, MaterializedView):
         raise SqlError("42809", f'referenced relation "{found.name}" is not a table')
-    _check_persistence(table, found)
+    check_persistence(table, found)
     if node.not_valid and not fresh and table.partition_key is not None:
         raise SqlError(
             "42809",
@@ -381,7 +381,7 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
             "42830",
             "number of referencing and referenced columns for foreign key disagree",
         )
-    _require_references(environment, found, referenced)
+    require_references(environment, found, referenced)
     name = node.name
     if name is None:
         name = choose_name(environment, table, names.index_name_addition(column.name for column in columns), "fkey")
@@ -434,7 +434,7 @@ def begin_enforcing(environment: DdlEnvironment, table: Table, constraint: Const
         yield from table_rewrite.validate_foreign_key(environment, table, constraint)
 
 
-def _check_persistence(table: Table, referenced: Table) -> None:
+def check_persistence(table: Table, referenced: Table) -> None:
     """Raise 42P16 if the persistence (temporary, unlogged, permanent) of the two tables is incompatible.
 
     Referenced rows must not be able to disappear while the referencing rows remain.
@@ -449,7 +449,7 @@ def _check_persistence(table: Table, referenced: Table) -> None:
         raise SqlError("42P16", "constraints on permanent tables may reference only permanent tables")
 
 
-def _require_references(environment: DdlEnvironment, table: Table, columns: Sequence[Column]) -> None:
+def require_references(environment: DdlEnvironment, table: Table, columns: Sequence[Column]) -> None:
     """Raise 42501 unless the current role has REFERENCES on the table or on each of the columns."""
     principal = environment.context.principal
     if "x" not in principal.relation_privileges(table) and not all(

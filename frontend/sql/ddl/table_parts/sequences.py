@@ -208,6 +208,16 @@ def restarted(environment: DdlEnvironment, sequence: Sequence) -> Sequence:
     return changed
 
 
+def advanced(environment: DdlEnvironment, sequence: Sequence, last: int, is_called: bool) -> Sequence:
+    """Return the sequence record set to continue from `last`, or from its own position if that is further."""
+    changed = msgspec.structs.replace(sequence, generation=new_generation(environment))
+    environment.context.sequence_functions.prepare_sequence_change(sequence, changed, restarts=False)
+    own = environment.context.system.sequence_position(sequence)
+    last, is_called = max(own, (last, is_called), key=lambda each: (each[0] * sequence.increment, each[1]))
+    _check_within("RESTART", last, changed.minimum, changed.maximum)
+    return msgspec.structs.replace(changed, first=last, first_is_called=is_called)
+
+
 @executes(ast.CreateSequence)
 @as_generator
 def create_sequence(environment: DdlEnvironment, node: ast.CreateSequence) -> str:

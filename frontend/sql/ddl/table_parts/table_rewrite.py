@@ -196,7 +196,7 @@ def _build_index(environment: DdlEnvironment, table: Table, index: Index) -> Wor
         return found
 
     yield from _write_scanned(environment, table, table, scan, writes)
-    yield from _check_distinct(environment, table, index)
+    yield from check_distinct(environment, table, index)
     if nulls:  # Checked last, because PostgreSQL reports duplicates first.
         row = table_decoder(table.columns)(nulls[0])
         number = min([part.number for part in index.key if row[part.number - 1] is None])
@@ -230,7 +230,7 @@ def _write_scanned(
         writes.close()
 
 
-def _check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
+def check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
     """Check a deferrable unique (23505) or exclusion (23P01) constraint, whose entries do not collide on write."""
     if index.operators:
         for _ in make_readable(environment.transaction):
@@ -428,7 +428,7 @@ def _rewrite_rows(
         writes = SortedWrites(transaction, is_unread=is_unread and not is_temporary(after.oid))
         yield from _write_scanned(environment, before, after, writer.scanner(None), writes)
         for index in indexes:
-            yield from _check_distinct(environment, after, index)
+            yield from check_distinct(environment, after, index)
         return
     width = len(after.columns)
     places = [column.number - 1 for column in after.columns if column.not_null and not column.dropped]
@@ -447,7 +447,7 @@ def _rewrite_rows(
             raise contains_null(environment, after, after.columns[null[1]])
         yield _YIELD
     for index in environment.draft.catalog.indexes_of(after):
-        yield from _check_distinct(environment, after, index)
+        yield from check_distinct(environment, after, index)
 
 
 def _first_null(rows: list[Row], places: list[int]) -> tuple[int, int] | None:

@@ -1,0 +1,46 @@
+"""What a transaction's DDL did, as derived from the catalogs before and after it. The journal has no statement text."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import CatalogObject, Index, MaterializedView, Sequence, Table
+
+_INTERNAL_FIELDS = {
+    "version", "storage", "generation", "row_key", "indexes", "next_index_id", "referenced_by", "index_id",
+    "holds_rows", "primary_added_later",
+}  # fmt: skip
+"""The fields that say how an object is stored, or that repeat what another record says."""
+
+
+def differences(before: Catalog, after: Catalog) -> Iterator[tuple[str, CatalogObject]]:
+    """Yield "drop", "create" or "alter" with the last record of each object whose definition has changed."""
+    for oid in sorted([oid for oid in before.objects if oid not in after.objects]):
+        yield "drop", before.objects[oid]
+    for oid in sorted([oid for oid, item in after.objects.items() if before.objects.get(oid) != item]):
+        old, new = before.objects.get(oid), after.objects[oid]
+        if old is None:
+            yield "create", new
+        elif any(getattr(old, name) != getattr(new, name) for name in {*new.__struct_fields__} - _INTERNAL_FIELDS):
+            yield "alter", new
+
+
+def emptied_tables(before: Catalog, after: Catalog) -> dict[int, Table]:
+    """Return the earlier records of the tables that were dropped or truncated, by OID."""
+    return {
+        table.oid: table
+        for table in before.all_of(Table)
+        if not isinstance(table, MaterializedView)
+        and getattr(after.objects.get(table.oid), "generation", None) != table.generation
+    }
+
+
+def other_changes(before: Catalog, after: Catalog, tables: Collection[int]) -> list[str]:
+    """Describe the differences that dropping or truncating only the tables with these OIDs does not explain."""
+    return [
+        f'{operation} {item.kind_name} "{item.name}"'
+        for operation, item in differences(before, after)
+        if not (operation == "drop" and (item.table if isinstance(item, Index) else item.oid) in tables)
+        and not (operation != "create" and isinstance(item, Sequence) and item.owned_by_table in tables)
+    ]
