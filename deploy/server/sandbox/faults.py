@@ -2,7 +2,7 @@
 
     {"delays_ms": {"n2": 6, "n3": 31}, "cut": ["n3"], "skew_us": 0, "disk_delay_ms": 0, "disk_full": false}
 
-`boreal cluster` uses this to simulate a WAN on one machine, without privileges and without changing production code: a
+`boreal sandbox` uses this to simulate a WAN on one machine, without privileges and without changing production code: a
 `Network`, a `WallClock` and a `Disk` (`deploy.server.sandbox.faulty_disk`) replace the host's (`journal.environment`).
 In a fleet, a host and all its nodes share one file, and the peers are the other hosts (`deploy.control.fleet.local`).
 
@@ -183,7 +183,7 @@ class Faults:
             seen = None
         if seen == self._seen:
             return
-        self._seen = seen
+        seen_before, self._seen = self._seen, seen
         try:
             self.settings = read_faults(self._file)
         except (OSError, msgspec.MsgspecError) as error:
@@ -191,7 +191,7 @@ class Faults:
         else:
             fields = msgspec.structs.asdict(self.settings)
             active = {name: value for name, value in fields.items() if value and name != "added_ports"}
-            level = logging.WARNING if active.keys() - _TOPOLOGY else logging.INFO
+            level = logging.WARNING if active.keys() - _TOPOLOGY else logging.INFO if seen_before else logging.DEBUG
             logger.log(level, "active faults: %s", active or "none")
 
 
