@@ -5,7 +5,7 @@
     locust -f loadtest/tpcc/locustfile.py --host … --tags stock-level        one transaction type only
 
 If the tables do not exist when the test starts, one warehouse is loaded. `python -m loadtest.tpcc` can load more.
-`loadtest.users` explains how retries appear in the statistics.
+`deploy.tools.load.users` explains how retries appear in the statistics.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import psycopg  # isort: skip
 from loadtest.tpcc import transactions  # isort: skip
 from loadtest.tpcc.tables import load  # isort: skip
 from loadtest.tpcc.values import TpccRandom, Scale  # isort: skip
-from loadtest.users import SqlUser  # isort: skip
+from deploy.tools.load.users import SqlUser  # isort: skip
 
 
 def prepare(environment: Environment, **options: object) -> None:

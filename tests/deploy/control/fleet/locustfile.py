@@ -8,7 +8,7 @@ import uuid
 
 from locust import constant, task
 
-from loadtest.users import Connection, SqlUser
+from deploy.tools.load.users import Connection, SqlUser
 
 CONNECTION_SECONDS = 4.0
 

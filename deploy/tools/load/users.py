@@ -39,8 +39,12 @@ class SqlUser(User):
 
     def on_start(self) -> None:
         """Open the connection."""
-        self.connection: Connection = psycopg.connect(str(self.host))
+        self.connection = self.connect()
         self.chance = random.Random()
+
+    def connect(self) -> Connection:
+        """Open a connection to Locust's host, which is a connection string."""
+        return psycopg.connect(str(self.host))
 
     def on_stop(self) -> None:
         """Close the connection."""
@@ -54,7 +58,11 @@ class SqlUser(User):
             attempted = time.perf_counter()
             try:
                 with self.connection.transaction():
-                    work(self.connection)
+                    try:
+                        work(self.connection)
+                    except gevent.GreenletExit:  # The run has ended during a statement, so ROLLBACK cannot be sent.
+                        self.connection.close()
+                        raise
                 error = None
                 break
             except (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected) as failure:
@@ -67,7 +75,7 @@ class SqlUser(User):
                 break
         self._report("SQL", name, began, error)
         if self.connection.broken:
-            self.connection = psycopg.connect(str(self.host))
+            self.connection = self.connect()
 
     def _report(self, kind: str, name: str, began: float, error: psycopg.Error | None) -> None:
         self.environment.events.request.fire(
