@@ -236,5 +236,5 @@ class Registry:
                 f"a single-region cluster needs hosts in {zone_count} zones, but {region} has {len(zones)}: add hosts, "
                 "or create a multi-region cluster"
             )
-        message = f"too many hosts in {region} are down, full or draining: see `boreal fleet status`, or add hosts"
+        message = f"too many hosts in {region} are down, full or draining: see `boreal status`, or add hosts"
         return over_quota("*", "hosts", message)

@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
-from deploy.control.service.local_hosts import is_serving, surviving_host
+from deploy.control.service.local_hosts import serving_hosts
 from deploy.control.service.model import ALL_OPERATIONS
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
 from frontend.wire.auth.access_keys import AccessKeys
@@ -65,12 +65,14 @@ class ServiceClient:
 
     Attributes:
         api_ca_file: PEM file with the CAs for the API, if they differ from those for the clusters.
+        other_pg_ports: The PostgreSQL ports of the other running hosts of a local fleet.
     """
 
     addresses: Addresses
     key_id: str
     secret: str = field(repr=False)
     api_ca_file: str = ""
+    other_pg_ports: tuple[int, ...] = ()
 
     @classmethod
     def find(cls, directory: Path | None) -> ServiceClient:
@@ -94,20 +96,30 @@ class ServiceClient:
             ca_file="" if ca_file == "system" else ca_file,
             zone=_variable("CLUSTER_ZONE"),
         )
-        return cls(addresses, key_id, secret, _variable("AWS_CA_BUNDLE", "SSL_CERT_FILE"))
+        client = cls(addresses, key_id, secret, _variable("AWS_CA_BUNDLE", "SSL_CERT_FILE"))
+        home = Path(ca_file).parent.parent  # a dsql.env names DIRECTORY/tls/ca.pem
+        is_local = os.path.isdir(home / "hosts") and os.access(home / ADDRESSES_NAME, os.R_OK)
+        return client._through(serving_hosts(home)) if is_local and _addresses(home).api_url == url else client
 
     @classmethod
     def _in_directory(cls, directory: Path) -> ServiceClient:
         """Use the key that AWS_ACCESS_KEY_ID names if it is the service's, or else its oldest unrestricted key."""
-        if not is_serving(directory := surviving_host(directory)):
+        if not (hosts := serving_hosts(directory)):
             raise ServiceError(f"no service is running in {directory}", _START_HINT)
-        addresses = msgspec.json.decode((directory / ADDRESSES_NAME).read_bytes(), type=Addresses)
-        keys = AccessKeys(directory / ACCESS_KEYS_NAME).all()
+        # A killed host leaves its file, so the default region stays the same.
+        addresses = _addresses(directory if (directory / ADDRESSES_NAME).exists() else hosts[0])
+        keys = AccessKeys(hosts[0] / ACCESS_KEYS_NAME).all()
         named = [key for key in keys if key.id == _variable("AWS_ACCESS_KEY_ID")]
         for key in named or [key for key in keys if key.revoked_at is None and {"*", "dsql:*"} & set(key.actions)]:
-            return cls(addresses, key.id, key.secret)
+            return cls(addresses, key.id, key.secret)._through(hosts)
         create = shlex.join(["boreal", "auth", "access-key", "create", "NAME", "--data", str(directory)])
         raise ServiceError(f"{directory} has no access key for dsql:*", f"Create one with `{create}`.")
+
+    def _through(self, hosts: list[Path]) -> ServiceClient:
+        """Return a client that uses the ports of the hosts in these directories, if there are any."""
+        first, *others = list(map(_addresses, hosts)) or [self.addresses]
+        addresses = msgspec.structs.replace(self.addresses, api_url=first.api_url, pg_port=first.pg_port)
+        return replace(self, addresses=addresses, other_pg_ports=tuple(each.pg_port for each in others))
 
     def in_region(self, region: str | None) -> ServiceClient:
         """Return a client for another region of the same fleet, or this one if `region` is None."""
@@ -116,7 +128,7 @@ class ServiceClient:
         zone = self.addresses.zone.replace(f"dsql.{self.addresses.region}.", f"dsql.{region}.", 1)
         return replace(self, addresses=msgspec.structs.replace(self.addresses, region=region, zone=zone))
 
-    def call(self, name: str, **members: object) -> dict[str, Any]:
+    def call(self, name: str, /, **members: object) -> dict[str, Any]:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
         method, template, _ = ALL_OPERATIONS[name]
         given = {member: value for member, value in members.items() if value is not None}
@@ -184,6 +196,10 @@ def region_of(name: str) -> str | None:
     """Return the region in an endpoint or an ARN, or None for any other name."""
     found = re.match(r"arn:[^:]*:dsql:([a-z0-9-]+):|[^.]+\.dsql\.([a-z0-9-]+)\.", name)
     return found and (found[1] or found[2])
+
+
+def _addresses(host: Path) -> Addresses:
+    return msgspec.json.decode((host / ADDRESSES_NAME).read_bytes(), type=Addresses)
 
 
 def _variable(*names: str) -> str:

@@ -63,7 +63,7 @@ _FOLLOWER_ROLES = ("storage", "frontend")
 _NODES_MAX = 99
 """With more nodes, the three series of ports would overlap."""
 _NO_LEADER = (
-    "the cluster currently has no leader, which needs a majority of the nodes; check `boreal cluster status`, then run "
+    "the cluster currently has no leader, which needs a majority of the nodes; check `boreal status`, then run "
     "`boreal sandbox revive`, `resume` or `heal`"
 )
 _DURATION = re.compile(r"([+-]?\d+(?:\.\d+)?)(us|ms|s)?")
@@ -393,7 +393,7 @@ class LocalCluster:
         """Start a node in a process that outlives the caller. Raise ClusterError if it is already running."""
         place = self.node(name)
         if self.process(name) is not None:
-            raise ClusterError(f"{name} is already running; `boreal cluster status` shows which nodes are down")
+            raise ClusterError(f"{name} is already running; `boreal status` shows which nodes are down")
         environment = {key: value for key, value in os.environ.items() if not key.startswith("BOREAL_")}
         path = environment.get("PYTHONPATH")
         environment["PYTHONPATH"] = os.pathsep.join([str(_ROOT), *([path] if path else [])])

@@ -27,8 +27,17 @@ from deploy.server.backup.status_file import (
     write_record,
 )
 from deploy.server.confinement import lend_to_account
+from deploy.tools.cli.discovery import node_directory
 from deploy.tools.cli.errors import CommandError, NumberRange, exit_on_sigterm, explain
-from deploy.tools.cli.options import become_account, file_option, json_option, option, seconds_option
+from deploy.tools.cli.options import (
+    DefaultCommandGroup,
+    become_account,
+    cluster_option,
+    directory_option,
+    file_option,
+    json_option,
+    seconds_option,
+)
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -38,30 +47,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-TAKE = "take"
 BASE_SECONDS_MIN = 600.0
 """Minimum interval between two attempts to take a base snapshot."""
 
 
-class DefaultCommandGroup(click.Group):
-    """A command group that treats `boreal data backup TARGET` as `boreal data backup take TARGET`."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Insert the default subcommand if none is given."""
-        if args and args[0] not in self.commands and args[0] not in self.get_help_option_names(ctx):
-            args = [TAKE, *args]
-        return super().parse_args(ctx, args)
-
-
 _target = click.argument("address", metavar="TARGET")
-_data = option(
-    "--data",
-    "data_directory",
-    default="./boreal-data",
-    metavar="DIR",
-    help="Data directory of the node.",
-    callback=None,
-)
 key_option = file_option(
     "--key",
     help="Secret key for an encrypted backup: from `boreal data backup key` or age-keygen, or an SSH private key.",
@@ -116,9 +106,10 @@ def backup() -> None:
     """
 
 
-@backup.command(TAKE)
+@backup.command()
 @_target
-@_data
+@directory_option("--data", help="Directory of the node or fleet [default: as for `boreal status`].", callback=None)
+@cluster_option
 @click.option("--follow", is_flag=True, help="Back up continuously until stopped by SIGTERM or Ctrl-C.")
 @seconds_option(
     "--every",
@@ -144,25 +135,32 @@ def backup() -> None:
     ),
 )
 def take(
-    address: str, data_directory: str, follow: bool, seconds: float, wants_base: bool, recipients: tuple[str, ...]
+    address: str,
+    data: Path | None,
+    cluster: str | None,
+    follow: bool,
+    seconds: float,
+    wants_base: bool,
+    recipients: tuple[str, ...],
 ) -> None:
     """Write a node's new journal events to TARGET. The node keeps running and is not affected."""
     from deploy.server.backup.create import BackupWriter
     from deploy.server.backup.listing import exact_time
     from deploy.server.keys.directory import unlock_for_command
 
-    reachable = lend_to_account(address, Path(data_directory))
-    become_account(data_directory)
-    _refuse_local_cluster(Path(data_directory))
+    directory = node_directory(data, cluster)
+    reachable = lend_to_account(address, directory)
+    become_account(directory)
+    _refuse_local_cluster(directory)
     logs.configure()
-    with exit_on_sigterm(), keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
-        unlock_for_command(Path(data_directory))
-        taker = BackupWriter(open_backup(reachable, recipients), Path(data_directory))
+    with exit_on_sigterm(), keep_awake(directory):  # --follow only reads files, so it lets a cluster sleep
+        unlock_for_command(directory)
+        taker = BackupWriter(open_backup(reachable, recipients), directory)
         count = taker.advance_to_now()
         if wants_base or taker.base_is_due:
             _take_base(taker, taker.advance)
             count += taker.advance_to_now()
-    record = _recorder(taker, Path(data_directory), address, seconds if follow else DAY_SECONDS)
+    record = _recorder(taker, directory, address, seconds if follow else DAY_SECONDS)
     record()
     newest = taker.newest
     if newest is None:

@@ -12,7 +12,12 @@ import click
 from deploy.server import config as configuration
 from deploy.server.admin.api import keep_awake
 from deploy.server.confinement import lend_to_account
-from deploy.tools.cli.discovery import NODE_DIRECTORY, admin_directory, data_option, program, running_directory
+from deploy.tools.cli.discovery import (
+    admin_directory,
+    data_option,
+    node_directory,
+    program,
+)
 from deploy.tools.cli.options import become_account, directory_option, json_option
 
 
@@ -31,7 +36,7 @@ def branch(directory: Path, source: Path | None, kms_key: str | None, as_json: b
     from deploy.server.backup.listing import exact_time
 
     os.umask(0o077)
-    source = source or running_directory() or NODE_DIRECTORY
+    source = node_directory(source)
     reachable = lend_to_account(str(directory), source)
     become_account(source)
     source = admin_directory(source)

@@ -12,9 +12,8 @@ import msgspec
 
 from deploy.server.admin.api import DrainOrder, LeaderOrder, MemberOrder, fetch_node_state, send_admin_request
 from deploy.tools.cli.discovery import (
-    NODE_DIRECTORY,
     admin_directory,
-    running_directory,
+    node_directory,
 )
 from deploy.tools.cli.options import directory_option, file_option, option
 
@@ -22,7 +21,11 @@ if TYPE_CHECKING:
     from storage.ranges.reports import Overview
 
 
-_node_data = directory_option("--data", default="./boreal-data", help="Data directory of the leader, on this host.")
+_node_data = directory_option("--data", help="Data directory of the leader [default: as for `boreal status`].")
+
+
+def _leader(data: Path | None) -> Path:
+    return data or admin_directory(node_directory(None))
 
 
 @click.group()
@@ -39,42 +42,42 @@ def member() -> None:
 @click.option("--port", type=click.IntRange(1, 65535), required=True, metavar="N", help="The node's peer_port.")
 @click.option("--witness", is_flag=True, help="Add the node as a witness (journal role only).")
 @_node_data
-def member_add(name: str, host: str, port: int, witness: bool, data: Path) -> None:
+def member_add(name: str, host: str, port: int, witness: bool, data: Path | None) -> None:
     """Add node NAME as a non-voting member.
 
     When started on an empty data directory, the node gets all data from the other members.
     """
-    send_admin_request(data, MemberOrder("add", name, host, port, witness))
+    send_admin_request(_leader(data), MemberOrder("add", name, host, port, witness))
     click.echo(f"{name} was added as a non-voting member")
 
 
 @member.command("promote")
 @click.argument("name")
 @_node_data
-def member_promote(name: str, data: Path) -> None:
+def member_promote(name: str, data: Path | None) -> None:
     """Make member NAME a voter once it has caught up."""
-    send_admin_request(data, MemberOrder("promote", name))
+    send_admin_request(_leader(data), MemberOrder("promote", name))
     click.echo(f"{name} is now a voting member")
 
 
 @member.command("remove")
 @click.argument("name")
 @_node_data
-def member_remove(name: str, data: Path) -> None:
+def member_remove(name: str, data: Path | None) -> None:
     """Remove member NAME from the cluster.
 
     The removed node stops. A member that has lost its disk must be removed before it is added again.
     """
-    send_admin_request(data, MemberOrder("remove", name))
+    send_admin_request(_leader(data), MemberOrder("remove", name))
     click.echo(f"{name} was removed from the cluster")
 
 
 @member.command("lead")
 @click.argument("name", required=False, default="", metavar="[NAME]")
 @_node_data
-def member_lead(name: str, data: Path) -> None:
+def member_lead(name: str, data: Path | None) -> None:
     """Transfer leadership to NAME, or to the most suitable member."""
-    send_admin_request(data, LeaderOrder(name))
+    send_admin_request(_leader(data), LeaderOrder(name))
     click.echo(f"{name or 'another member'} is now the leader")
 
 
@@ -118,8 +121,8 @@ def storage() -> None:
 @option("--wait/--no-wait", default=True, help="Wait until the node has no replicas.")
 @directory_option(
     "--data",
-    help="Directory of a local cluster, or of a member on this host that is not a witness [default: ./boreal-data or "
-    "./boreal-cluster, whichever is running].",
+    help="Directory of a local cluster, or of a member on this host that is not a witness [default: as for "
+    "`boreal status`].",
 )
 def storage_drain(name: str, cancel: bool, wait: bool, data: Path | None) -> None:
     """Move all replicas off storage node NAME.
@@ -130,7 +133,7 @@ def storage_drain(name: str, cancel: bool, wait: bool, data: Path | None) -> Non
     """
     from deploy.server.debug.node_state import Picture
 
-    directory = admin_directory(data or running_directory() or NODE_DIRECTORY)
+    directory = admin_directory(node_directory(data))
 
     def fetch_overview() -> Overview | None:
         return msgspec.json.decode(fetch_node_state(directory), type=Picture).status.storage

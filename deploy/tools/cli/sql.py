@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import re
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -13,17 +14,19 @@ import click
 
 from deploy.tools.cli import discovery
 from deploy.tools.cli.errors import CommandError
-from deploy.tools.cli.options import directory_option
+from deploy.tools.cli.options import cluster_option, directory_option
 from deploy.tools.cli.target import Target, from_parameters, parse_url, warn_of_ignored_variables
 
 _BACKSLASH_MESSAGE = "backslash commands work only in the interactive shell"
 _BACKSLASH_HINT = "Run the command in a terminal without SQL, or use psql."
+_ONE_WORD_STATEMENTS = ("abort", "analyze", "begin", "checkpoint", "commit", "end", "rollback", "select", "vacuum")
 _CONNECTION_OPTIONS = (
+    cluster_option,
     click.option("-d", "--database", metavar="NAME", help="Database to connect to [default: postgres]."),
     click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1]."),
     click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="N", help="Port [default with --host: 5433]."),
     click.option("-U", "--user", metavar="ROLE", help="Role to connect as [default: postgres]."),
-    directory_option("--data", help="Directory of a running node or local cluster."),
+    directory_option("--data", help="Directory of a running node, fleet or sandbox."),
     click.option("--node", metavar="NAME", help="Node of the local cluster [default: any node that is ready]."),
     directory_option("--socket", help="Directory of the node's Unix socket."),
 )
@@ -38,6 +41,11 @@ def connection_options(command: Command) -> Command:
     return command
 
 
+def is_cluster_name(argument: str) -> bool:
+    """Check whether an argument has the form of a cluster's name or ID, and not that of a URL."""
+    return re.fullmatch(r"\w[\w-]*", argument) is not None
+
+
 def find_target(
     urls: Sequence[str],
     database: str | None,
@@ -47,15 +55,25 @@ def find_target(
     data: Path | None,
     node: str | None,
     socket: Path | None,
+    cluster: str | None = None,
     *,
     is_dsql_only: bool = False,
 ) -> Target:
     """Return the node, database and role that the URL arguments and the options name. Raise UsageError on a clash.
 
     Args:
+        urls: At most one URL, or the name of a fleet's cluster.
         is_dsql_only: Apply libpq's variables only to a DSQL endpoint, because they may describe another server.
     """
     has_address = host is not None or port is not None
+    if cluster is None and urls and is_cluster_name(urls[0]):
+        cluster, *urls = urls
+    if cluster is not None:
+        if urls or has_address or socket or node:
+            raise click.UsageError(f"cluster {cluster} excludes a URL, --host, --port, --socket or --node")
+        if not is_dsql_only:
+            warn_of_ignored_variables("a cluster is named")
+        return dataclasses.replace(discovery.in_fleet(cluster, data, user), database=database or Target.database)
     if len(urls) + has_address + (socket is not None) + (data is not None or node is not None) > 1:
         raise click.UsageError(
             "name the node in only one way: a URL, --host and --port, --socket, or --data and --node"
@@ -75,7 +93,7 @@ def find_target(
 
 
 @click.command()
-@click.argument("arguments", nargs=-1, metavar="[URL] [SQL]")
+@click.argument("arguments", nargs=-1, metavar="[CLUSTER|URL] [SQL]")
 @click.option("-c", "--command", "commands", multiple=True, metavar="SQL", help="SQL to run; may be repeated.")
 @click.option("-f", "--file", "script", type=click.File("rb"), metavar="FILE", help="File of SQL statements to run.")
 @connection_options
@@ -89,18 +107,18 @@ def sql(
     plain: bool,
     **connection: Any,
 ) -> None:
-    """Run SQL on a node, without needing psql.
+    """Run SQL on a node or a fleet's cluster, without needing psql.
 
     \b
+      boreal sql shop
       boreal sql -c "SELECT now()"
       boreal sql -d shop -f schema.sql
       boreal sql postgresql://mona@db.example.com:5433/shop -c "TABLE orders"
 
-    Without a URL, --host, --port, --data or --socket, the command uses the node that PGHOST and PGPORT name, or else
-    the one that is installed on this host, or else the one that runs in ./boreal-data or ./boreal-cluster, or else the
-    one on port 5433. libpq's other variables apply too, except with --data, --node and --socket. Those of a dsql.env
-    apply only to DSQL endpoints. A password comes from the URL, PGPASSWORD or ~/.pgpass. Several hosts are tried in
-    order.
+    Without a cluster, a URL, --host, --port, --data or --socket, the command uses the node that PGHOST and PGPORT name,
+    or else the one that `boreal status` finds. libpq's other variables apply too, except with a cluster, --data, --node
+    and --socket. Those of a dsql.env apply only to DSQL endpoints. A password comes from the URL, PGPASSWORD or
+    ~/.pgpass. Several hosts are tried in order.
 
     The statements of one -c form one transaction. Those of a file or of standard input run one at a time. The first
     error ends the command.
@@ -112,6 +130,9 @@ def sql(
     """
     urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
     texts = [each for each in arguments if each not in urls]
+    is_named = urls or any(connection[name] for name in ("cluster", "host", "port", "node", "socket"))
+    if texts and not is_named and is_cluster_name(texts[0]) and texts[0].lower() not in _ONE_WORD_STATEMENTS:
+        urls.append(texts.pop(0))
     if len(texts) > (0 if commands else 1):
         raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
     if (script and (commands or texts)) or (is_csv and plain):

@@ -67,7 +67,7 @@ def get(server: Server, path: str) -> tuple[int, str]:
 
 def test_help_and_version() -> None:
     assert VERSION in boreal("--version").stdout
-    for command in ("start", "status", "drain", "verify"):
+    for command in ("start", "status", "stop", "data"):
         assert command in boreal("--help").stdout
         done = boreal(command, "-h")
         assert done.returncode == 0
