@@ -169,9 +169,10 @@ def _default_directory() -> Path:
 
 
 def _open(data: Path | None, file: Path | None) -> AccessKeys:
+    from deploy.control.service.local_hosts import surviving_host
     from frontend.wire.auth.access_keys import FILE_NAME, AccessKeys
 
-    path = file or (data or _default_directory()) / FILE_NAME
+    path = file or surviving_host(data or _default_directory()) / FILE_NAME
     if not path.parent.is_dir():
         raise CommandError(f"there is no directory {path.parent}", "Name the data directory with --data.")
     return AccessKeys(path)

@@ -1,10 +1,11 @@
-"""Finds the node that `boreal sql` connects to, and builds commands that a user can paste into another terminal.
+"""Finds the node or fleet on which a command acts, and builds commands that a user can paste into another terminal.
 
-Without a target, the search order is:
+Without a target, every command searches in this order (`running_directory`):
 
-1. the node that is installed on this host, through its socket in /run/boreal;
-2. the node in ./boreal-data or the cluster in ./boreal-cluster (it is an error if both are running);
-3. the default port, which finds `boreal demo`, and `boreal start` in another working directory.
+1. whichever of ./boreal-data, ./boreal-cluster and ./boreal-service is running (it is an error if several are);
+2. if none of them exists, the node or fleet that is installed on this host, or else the demo on the default port.
+
+A command that needs no files then tries the socket in /run/boreal and the default port.
 
 libpq's variables count as a target if they name a host or a port, except those of a `dsql.env` without a token.
 
@@ -20,20 +21,28 @@ import shutil
 import sys
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
 
 from deploy.server.admin.api import keep_awake, read_control_file
 from deploy.server.config import Config
-from deploy.server.data_directory import holder
-from deploy.tools.cli.errors import CommandError
-from deploy.tools.cli.target import Target, from_parameters, variables_for
+from deploy.server.data_directory import LAUNCHER_NAME, LOCK_NAME, holder
+from deploy.tools.cli.errors import CommandError, running_demos
+from deploy.tools.cli.target import Target, from_parameters, parse_url, variables_for
 from journal.errors import BorealError
+
+if TYPE_CHECKING:
+    from deploy.control.service.client import ServiceClient
 
 NODE_DIRECTORY = Path(Config().node.data_directory)
 CLUSTER_DIRECTORY = Path("./boreal-cluster")
+FLEET_DIRECTORY = Path("./boreal-service")
+INSTALLED_NODE, INSTALLED_FLEET = Path("/var/lib/boreal"), Path("/var/lib/boreal-service")
 INSTALLED_SOCKETS = Path("/run/boreal")
 START_HINT = (
-    "Start a node with `boreal demo`, `boreal start` or `boreal sandbox start`. If one is running, change to the "
-    "directory in which it was started, or name it with --data DIR or a postgresql:// URL."
+    "Start a node with `boreal demo` or `boreal start`, or a fleet with `boreal serve`. If one is running, change to "
+    "the directory in which it was started, or name it with --data DIR or a postgresql:// URL."
 )
 _UNTIL_EXIT = contextlib.ExitStack()
 
@@ -55,21 +64,114 @@ def local(node: str | None = None) -> Target:
     """Find the local node, or the node of ./boreal-cluster that has the name `node`."""
     if node is not None:
         return in_directory(CLUSTER_DIRECTORY, node)
-    with contextlib.suppress(CommandError):  # no node is installed on this host
-        return at_socket(INSTALLED_SOCKETS)
-    directory = running_directory()
+    directory = running_directory(fleets=False)
+    if directory in (None, INSTALLED_NODE) and not is_running(FLEET_DIRECTORY):
+        with contextlib.suppress(CommandError):  # no node is installed on this host
+            return at_socket(INSTALLED_SOCKETS)
+    directory = directory or running_directory()
     return Target(is_guess=True) if directory is None else in_directory(directory)
 
 
-def running_directory() -> Path | None:
-    """Return ./boreal-data or ./boreal-cluster if it is in use. Raise CommandError if both are."""
-    running = [directory for directory in (NODE_DIRECTORY, CLUSTER_DIRECTORY) if is_running(directory)]
-    if len(running) > 1:
+def running_directory(*, nodes: bool = True, fleets: bool = True) -> Path | None:
+    """Search for a running node or fleet, and return its directory or None. Raise CommandError if there are several."""
+
+    def choose(*directories: Path) -> Path | None:
+        wanted = [each for each in directories if (fleets if each in (FLEET_DIRECTORY, INSTALLED_FLEET) else nodes)]
+        if len(running := list(filter(is_running, wanted))) > 1:
+            options = " or ".join(f"--data {each}" for each in running)
+            raise CommandError(f"both {running[0]} and {running[1]} are in use", f"Choose one with {options}.")
+        return next(iter(running), None)
+
+    here = NODE_DIRECTORY, CLUSTER_DIRECTORY, FLEET_DIRECTORY
+    if any(map(os.path.exists, here)):  # even a stopped database here is more likely meant than another one
+        return choose(*here)
+    installed = [each for each in (INSTALLED_NODE, INSTALLED_FLEET) if os.access(each / LOCK_NAME, os.R_OK)]
+    return choose(*installed) or choose(*filter(_has_default_port, running_demos()))
+
+
+def _has_default_port(demo: Path) -> bool:
+    try:
+        return read_control_file(demo).pg_port == Target.port
+    except BorealError:  # it is starting or stopping
+        return False
+
+
+def node_directory(data: Path | str | None, cluster: str | None = None) -> Path:
+    """Return the directory for a command that needs a node's files: `data`, or the result of the search.
+
+    With `cluster`, that is the directory of a fleet, and the result is that of a full member on a running host.
+    """
+    if cluster is not None:
+        return _member_directory(fleet_directory(data), cluster)
+    directory = Path(data or running_directory(fleets=False) or NODE_DIRECTORY)
+    if not data and not directory.exists():
+        directory = running_directory() or directory
+    _refuse_fleet(directory)
+    if not data and directory.is_absolute():
+        click.echo(f"Note: using the node in {directory}.", err=True)
+    return directory
+
+
+def fleet_directory(data: Path | str | None) -> Path:
+    """Return `data`, or the directory of `boreal serve` that the search finds, or the default one."""
+    return Path(data or running_directory(nodes=False) or FLEET_DIRECTORY)
+
+
+def fleet_client(data: Path | None) -> ServiceClient:
+    """Return a client of the fleet in `data`, else in AWS's variables, else from the search. Raise ServiceError."""
+    from deploy.control.service.client import ServiceClient
+
+    return ServiceClient.find(data if os.environ.get("AWS_ENDPOINT_URL_DSQL") else fleet_directory(data))
+
+
+def in_fleet(cluster: str, data: Path | None, user: str | None = None) -> Target:
+    """Return the login to a cluster by name or ID, by default as the role in its URL. Raise ServiceError."""
+    from frontend.wire.auth.iam import ADMIN_ROLE
+
+    client = fleet_client(data)
+    found, addresses = client.call("GetNamedCluster", name=cluster), client.addresses
+    peer = min(found["regions"], key=lambda each: (not each["isAvailable"], each["region"] != addresses.region))
+    host, password = peer["endpoint"], ""
+    if found["profile"] == "postgres" and user in (None, Target.user):
+        login = parse_url(client.call("GetClusterUrl", name=found["identifier"])["url"])
+        if login["user"].partition(".")[0] == Target.user:
+            user, password = Target.user, login["password"]
+    user = user or ADMIN_ROLE
+    if user == ADMIN_ROLE or found["profile"] != "postgres":
+        password = client.in_region(peer["region"]).token(host, user)
+    return Target(
+        host, addresses.pg_port, user, "postgres", password, "verify-full", addresses.ca_file, addresses.pg_address,
+        others=tuple((host, addresses.pg_address, port) for port in client.other_pg_ports),
+    )  # fmt: skip
+
+
+def _member_directory(fleet: Path, cluster: str) -> Path:
+    from deploy.control.service.local_hosts import serving_hosts
+
+    peers = fleet_client(fleet).call("GetNamedCluster", name=cluster)["regions"]
+    for host in serving_hosts(fleet):
+        for each in peers:
+            if (member := host / "clusters" / str(each["identifier"])).exists():
+                return member / "data"
+    raise CommandError(
+        f"cluster {cluster} has no full member on this host", f"Use a host that `boreal status {cluster}` lists."
+    )
+
+
+def is_fleet(directory: Path) -> bool:
+    """Check whether a directory belongs to `boreal serve`."""
+    return (directory / "clusters").is_dir()
+
+
+def _refuse_fleet(directory: Path) -> None:
+    if is_fleet(directory):
+        context = click.get_current_context(silent=True)
+        takes_name = context is not None and context.params.get("cluster", False) is None
+        option = "--cluster NAME" if takes_name else f"the directory {directory}/clusters/ID/data"
         raise CommandError(
-            "both a single node and a local cluster are running here",
-            f"Choose one with --data {NODE_DIRECTORY} or --data {CLUSTER_DIRECTORY}.",
+            f"{directory} belongs to `boreal serve`, which has many clusters",
+            f"Choose one with {option}; `boreal cluster list` shows them.",
         )
-    return running[0] if running else None
 
 
 def admin_directory(directory: Path) -> Path:
@@ -84,7 +186,7 @@ def admin_directory(directory: Path) -> Path:
 
 def is_running(directory: Path) -> bool:
     """Check whether a process uses the data directory."""
-    return directory.is_dir() and holder(directory) is not None
+    return directory.is_dir() and bool(holder(directory) or holder(directory / LAUNCHER_NAME))
 
 
 def at_socket(directory: Path) -> Target:
@@ -107,10 +209,7 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
         from deploy.server.sandbox.local_cluster import HOST, LocalCluster
 
         return Target(HOST, LocalCluster.open(directory).node_for_clients(node).pg_port)
-    if (directory / "clusters").is_dir():
-        raise CommandError(
-            f"{directory} belongs to `boreal serve`", f"Name one of its clusters: --data {directory}/clusters/ID/data"
-        )
+    _refuse_fleet(directory)
     _UNTIL_EXIT.enter_context(keep_awake(directory))
     if holder(directory) is None:
         raise CommandError(f"no node is running in {directory}", START_HINT)

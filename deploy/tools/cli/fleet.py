@@ -12,6 +12,7 @@ import msgspec
 
 from deploy.server.config import load_settings
 from deploy.server.data_directory import lock
+from deploy.tools.cli.discovery import fleet_client, fleet_directory
 from deploy.tools.cli.errors import CommandError, errors_as_json
 from deploy.tools.cli.options import directory_option, file_option, json_option
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from deploy.control.fleet.commands import FleetStatus
     from deploy.control.service.settings import ServiceSettings
 
-_data = directory_option("--data", default="./boreal-service", help="Directory of any running host of the fleet.")
+_data = directory_option("--data", help="Directory of any running host [default: as for `boreal status`].")
 _config = file_option("--config", "config_file", help="TOML configuration file of `boreal serve` on this host.")
 
 
@@ -63,25 +64,30 @@ def recover(config_file: Path | None) -> None:
     click.echo("start this host's service, and drain the lost hosts with `boreal fleet drain`")
 
 
-@fleet.command()
+@fleet.command(hidden=True)
 @click.argument("cluster", required=False)
 @_data
 @json_option
-def status(cluster: str | None, data: Path, as_json: bool) -> None:
-    """Show the hosts and any problems, and where the nodes of CLUSTER are. This wakes no cluster.
-
-    Exit status: 0 if there is no problem, so that any one host may be stopped; otherwise 1.
-    """
-    from deploy.control.fleet.commands import STATUS, ask
-
+def status(cluster: str | None, data: Path | None, as_json: bool) -> None:
+    """Show the status of the fleet, like `boreal status`."""
     with errors_as_json(as_json, {}):
-        found = ask(data, STATUS, True)
-        if cluster is not None:
-            found.placements = [
-                each for each in found.placements if any(slot.cluster == cluster for slot in each.slots)
-            ]
-            if not found.placements:
-                raise CommandError(f"cluster {cluster} has no nodes", "Name the ID of an ACTIVE cluster, or `system`.")
+        show_fleet(fleet_directory(data), cluster, as_json)
+
+
+def show_fleet(directory: Path, cluster: str | None, as_json: bool) -> NoReturn:
+    """Print the hosts, the problems, and the nodes of a cluster if one is named, and exit. This wakes no cluster."""
+    from deploy.control.fleet.commands import STATUS, ask
+    from deploy.control.service.local_hosts import surviving_host
+
+    found = ask(surviving_host(directory), STATUS, True)
+    if cluster is not None:
+        placed = {slot.cluster: each for each in found.placements for slot in each.slots}
+        key = cluster  # an ID may be of any account
+        if key not in placed:
+            key = fleet_client(directory).call("GetNamedCluster", name=cluster)["identifier"]
+        if key not in placed:
+            raise CommandError(f"cluster {cluster} has no nodes", "Name an ACTIVE cluster, or `system`.")
+        found.placements = [placed[key]]
     exit_with_status(found, cluster, as_json)
 
 
@@ -115,12 +121,13 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
 @click.argument("host")
 @_data
 @click.option("--cancel", is_flag=True, help="Let the host take nodes again.")
-def drain(host: str, data: Path, cancel: bool) -> None:
+def drain(host: str, data: Path | None, cancel: bool) -> None:
     """Move all nodes off HOST, which is a name or ADDRESS:PORT. The fleet forgets it once it is empty and stopped."""
     from deploy.control.fleet.commands import DRAIN, ask
+    from deploy.control.service.local_hosts import surviving_host
 
-    ask(data, DRAIN, (host, not cancel))
-    click.echo(f"{host} takes nodes again" if cancel else f"draining {host}; `boreal fleet status` shows the progress")
+    ask(surviving_host(fleet_directory(data)), DRAIN, (host, not cancel))
+    click.echo(f"{host} takes nodes again" if cancel else f"draining {host}; `boreal status` shows the progress")
 
 
 def _settings(config_file: Path | None) -> ServiceSettings:

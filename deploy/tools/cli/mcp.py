@@ -20,6 +20,7 @@ from deploy.tools.cli import discovery
 from deploy.tools.cli.access_keys import key_from_environment
 from deploy.tools.cli.errors import CommandError, NumberRange, describe
 from deploy.tools.cli.options import directory_option, file_option, option, seconds_option
+from deploy.tools.cli.sql import is_cluster_name
 from deploy.tools.cli.target import Target, from_parameters, parse_url
 from journal.errors import EXTRAS_HINT
 
@@ -86,8 +87,8 @@ def mcp(
       boreal mcp postgresql://agent@db.example.com:5433/shop
       MCP_BEARER_TOKEN=... boreal mcp --http 8000 --allow-writes
 
-    DSN is a postgresql:// URL. Without it, the command finds the database as `boreal sql` does, or with --iam uses
-    PGHOST and the variables in dsql.env. A password comes from the URL or from PGPASSWORD.
+    DSN is a postgresql:// URL or a cluster's name. Without it, the command finds the database as `boreal sql` does, or
+    with --iam uses PGHOST and the variables in dsql.env. A password comes from the URL or from PGPASSWORD.
 
     Without --allow-writes, the node itself keeps the agent from changing anything.
     """
@@ -171,6 +172,8 @@ def _finder(dsn: str | None, iam: bool) -> Callable[[], Target]:
         dsn = f"postgresql://{place}/{variable('PGDATABASE', '')}?sslmode={variable('PGSSLMODE', 'verify-full')}"
     if dsn is None:
         return discovery.without_options
+    if is_cluster_name(dsn) and not iam:
+        return partial(discovery.in_fleet, dsn, None)
     if not dsn.startswith(("postgresql://", "postgres://")):
         raise click.UsageError("write DSN as postgresql://ROLE@HOST:PORT/DATABASE")
     target = from_parameters(parse_url(dsn))

@@ -17,8 +17,12 @@ from click.core import ParameterSource
 from deploy.server.data_directory import holder, lock
 from deploy.tools.cli.discovery import (
     CLUSTER_DIRECTORY,
+    FLEET_DIRECTORY,
     data_option,
+    is_fleet,
+    is_running,
     program,
+    running_directory,
     sql_command,
 )
 from deploy.tools.cli.errors import CommandError, NumberRange
@@ -27,27 +31,44 @@ from deploy.tools.cli.options import directory_option, option, seconds_option, w
 if TYPE_CHECKING:
     from rich.table import Table
 
+    from deploy.control.fleet.local import LocalFleet
     from deploy.server.monitoring.status import NodeStatus
     from deploy.server.sandbox.local_cluster import LocalCluster
 
 BASE_PORT_DEFAULT = 5440
 
 _data = directory_option("--data", default=f"./{CLUSTER_DIRECTORY}", help="Directory of the cluster.")
+_any_data = directory_option("--data", help="Directory of the cluster or local fleet [default: whichever is running].")
 _names = click.argument("names", nargs=-1, required=True, metavar="NAME...")
 
 
 def _open(data: Path) -> LocalCluster:
     from deploy.server.sandbox.local_cluster import LocalCluster
 
+    if is_fleet(data) or (not data.exists() and not _is_given("data") and is_running(FLEET_DIRECTORY)):
+        raise CommandError("this command does not apply to a fleet", "Use kill, revive, partition, skew or heal.")
     return LocalCluster.open(data)
+
+
+def _open_any(data: Path | None) -> LocalCluster | LocalFleet:
+    if data is None and is_running(CLUSTER_DIRECTORY):
+        data = running_directory() if is_running(FLEET_DIRECTORY) else CLUSTER_DIRECTORY
+    data = data or (FLEET_DIRECTORY if FLEET_DIRECTORY.exists() else CLUSTER_DIRECTORY)
+    if not is_fleet(data):
+        return _open(data)
+    from deploy.control.fleet.local import LocalFleet
+
+    return LocalFleet(data)
 
 
 @click.group()
 def sandbox() -> None:
-    """Run a cluster on this machine and inject faults into it.
+    """Inject faults into a fleet or a test cluster on this machine.
 
-    The members are named n1, n2 and so on, gateways g1, g2, and storage nodes s1, s2. In the commands that inject
-    faults, `leader` stands for the current leader.
+    For the fleet of `boreal serve --regions`, use kill, revive, partition, skew and heal with a region or a zone.
+
+    `boreal sandbox start` runs one cluster without a fleet. Its members are named n1, n2 and so on, gateways g1, g2,
+    and storage nodes s1, s2. In the commands that inject faults, `leader` stands for the current leader.
     """
 
 
@@ -114,8 +135,8 @@ def cluster_start(
     if (data / "cluster.json").exists() and (process := holder(data)):
         raise CommandError(
             f"the cluster in {data} is already running, as process {process}",
-            f"`boreal cluster status{_data_argument(data)}` shows its nodes. To stop it, press Ctrl-C in its terminal "
-            f"or run `kill {process}`.",
+            f"`boreal status{_data_argument(data)}` shows its nodes. To stop it, press Ctrl-C in its terminal "
+            f"or run `boreal stop{_data_argument(data)}`.",
         )
     with lock(data):
         if (data / "cluster.json").exists():
@@ -226,7 +247,7 @@ To watch a failover, run these commands in a second terminal{"" if data else f",
     {sql} -c "CREATE TABLE IF NOT EXISTS notes (note text)" -c "INSERT INTO notes VALUES ('before')"
     {command} kill leader{data}
     {sql} -c "INSERT INTO notes VALUES ('after')" -c "SELECT * FROM notes"
-    {command} status{data}
+    {program()} status{data}
     {command} revive{data}
 """
 
@@ -239,22 +260,22 @@ def _each(names: tuple[str, ...], act: Callable[[str], None], done: str) -> None
 
 @sandbox.command("kill")
 @_names
-@_data
-def cluster_kill(names: tuple[str, ...], data: Path) -> None:
-    """Kill nodes with SIGKILL, as in a crash."""
-    found = _open(data)
+@_any_data
+def cluster_kill(names: tuple[str, ...], data: Path | None) -> None:
+    """Kill regions or nodes with SIGKILL, as in a crash."""
+    found = _open_any(data)
     _each(found.resolve(names), found.kill, "was killed")
 
 
 @sandbox.command("revive")
 @click.argument("names", nargs=-1, metavar="[NAME]...")
-@_data
-def cluster_revive(names: tuple[str, ...], data: Path) -> None:
-    """Restart stopped nodes and wait until they have rejoined.
+@_any_data
+def cluster_revive(names: tuple[str, ...], data: Path | None) -> None:
+    """Restart stopped regions or nodes, and wait for them.
 
     Without a name, the command restarts all stopped nodes.
     """
-    found = _open(data)
+    found = _open_any(data)
     names = names or found.stopped()
     if not names:
         click.echo("all nodes are already running")
@@ -313,12 +334,12 @@ def cluster_resume(names: tuple[str, ...], data: Path) -> None:
 @_names
 @click.option("--one-way", is_flag=True, help="Drop only the messages that these nodes send.")
 @click.option("--deaf", is_flag=True, help="Drop only the messages sent to these nodes.")
-@_data
-def cluster_partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: Path) -> None:
-    """Partition the named nodes, as a group, from all other nodes."""
+@_any_data
+def cluster_partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: Path | None) -> None:
+    """Partition the named regions or nodes from all others."""
     if one_way and deaf:
         raise click.UsageError("--one-way and --deaf cannot be combined; omit both to drop messages in both directions")
-    found = _open(data)
+    found = _open_any(data)
     names = found.resolve(names)
     if deaf:
         found.drop_inbound(names)
@@ -366,22 +387,22 @@ def cluster_fill_disk(names: tuple[str, ...], data: Path) -> None:
 
 
 @sandbox.command("heal")
-@_data
-def cluster_heal(data: Path) -> None:
+@_any_data
+def cluster_heal(data: Path | None) -> None:
     """Clear all partitions, disk faults and clock skew. Network delays remain."""
-    _open(data).heal()
+    _open_any(data).heal()
     click.echo("all partitions, disk faults and clock skew were cleared")
 
 
 @sandbox.command("skew")
 @_names
 @click.option("--by", required=True, metavar="DURATION", help="Offset from the host's clock, such as 250ms or -5s.")
-@_data
-def cluster_skew(names: tuple[str, ...], by: str, data: Path) -> None:
+@_any_data
+def cluster_skew(names: tuple[str, ...], by: str, data: Path | None) -> None:
     """Skew the nodes' clocks."""
     from deploy.server.sandbox.local_cluster import parse_duration_us
 
-    found, skew_us = _open(data), parse_duration_us(by)
+    found, skew_us = _open_any(data), parse_duration_us(by)
     _each(
         found.resolve(names),
         lambda name: found.skew(name, skew_us),
@@ -389,7 +410,7 @@ def cluster_skew(names: tuple[str, ...], by: str, data: Path) -> None:
     )
 
 
-@sandbox.command("status")
+@sandbox.command("status", hidden=True)
 @click.argument("names", nargs=-1, metavar="[NAME]...")
 @_data
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object, keyed by node name.")

@@ -91,9 +91,8 @@ def test_six_drivers_survive_a_region(tmp_path: Path) -> None:
         fleet.faults.partition([0])
         until(lambda: health_of_east() == 503)
         until(lambda: insert("psql", urls["node"]) == ohio.pg_port)
-        assert {insert(driver, url) for driver, url in urls.items() if driver != "asyncpg"} == {ohio.pg_port}
-        print("PROBE", insert("asyncpg", made["url"]), insert("node", made["url"]), insert("django", made["url"]))
+        assert {insert(*each) for each in urls.items()} == {ohio.pg_port}
         fleet.power_off(0)
         assert {insert(*each) for each in urls.items()} == {ohio.pg_port}
-        assert fetch(made["url"], "SELECT count(*) FROM t")[0][0] >= 19
+        assert fetch(made["url"], "SELECT count(*) FROM t")[0][0] >= 20
         assert f"unavailable in {EAST}" in cluster_command(fleet.data(1), "list")
