@@ -47,7 +47,7 @@ class Site(msgspec.Struct, kw_only=True):
     Attributes:
         trusts: Whether this client can log in as `postgres` without a password.
         region, endpoint: What IAM tokens must be signed for. Empty if logins do not use them.
-        zone, pg_port: The DNS zone and the port of the clusters of `boreal serve`. Empty and 0 on a node.
+        zone: The DNS zone of the clusters of `boreal serve` in `region`. Empty on a node.
     """
 
     profile: str
@@ -56,7 +56,7 @@ class Site(msgspec.Struct, kw_only=True):
     region: str = ""
     endpoint: str = ""
     zone: str = ""
-    pg_port: int = 0
+    is_fleet: bool = False
 
 
 def console_routes(describe: Callable[[web.Request], Site]) -> list[web.RouteDef]:

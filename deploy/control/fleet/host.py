@@ -21,6 +21,7 @@ from deploy.control.fleet.identity import LINK, RELAY, host_contexts, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
+from deploy.control.fleet.monitor import FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
 from deploy.control.fleet.placement import Capacity, plan
 from deploy.control.fleet.port import FleetPort
@@ -35,6 +36,7 @@ from deploy.control.service.api import Calls
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
 from deploy.server.config import ConfigError
@@ -106,7 +108,10 @@ class FleetHost:
         self._comparison = Comparison(state, links, tasks, store, supervisor)
         self._set_aside = SetAside(state, links, tasks, store, supervisor)
         loads = Loads(links, tasks, supervisor)
-        self._registry = Registry(settings, control, links, store, loads)
+        monitor = FleetMonitor(
+            store, supervisor, maintenance, state, links, loads, api_url(settings), self._own_problems, self._problems
+        )
+        self._registry = Registry(settings, control, links, store, loads, monitor)
         self.calls: Calls = self._registry
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
@@ -239,6 +244,9 @@ class FleetHost:
             found.append(f"its copy of the fleet's state differs from that of host {self._control.differs_from}")
         return [f"host {self._own.name}: {each}. {HistoryDiffers.next_step}" for each in found]
 
+    async def _own_problems(self) -> list[str]:
+        return [f"host {self._own.name}: {each}" for each in await self._warnings(True)] + await self._differences(True)
+
     async def _is_ready(self, _: bool) -> bool:
         """Check whether all nodes on this host have caught up, and those that should run have a quorum."""
         if not await self._comparison.is_current():
@@ -278,6 +286,12 @@ class FleetHost:
         ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
         hosts = await asyncio.gather(*[self._host_status(each, problems) for each in ordered])
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
+        awake = sorted({key for presence in links.present.values() for key in presence.demanded})
+        return FleetStatus(hosts, list(state.placements.values()), awake, problems + self._problems())
+
+    def _problems(self) -> list[str]:
+        """Return the problems that follow from the state and the presences."""
+        state, links, problems = self._state, self._links, []
         # Any tenant can revoke its key, which must not keep the fleet from being upgraded.
         locked = {key for presence in links.present.values() for key in presence.locked}
         for name, presence in links.present.items():
@@ -288,7 +302,7 @@ class FleetHost:
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
         degraded, moving, outdated = [], [], []
-        releases, capacity = {host.release for host in ordered}, Capacity.of(state, links)
+        releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
         for key, placement in state.placements.items():
             if key != SYSTEM and (key in locked or not state.clusters[key].takes_clients):
                 continue
@@ -309,8 +323,7 @@ class FleetHost:
             if keys:
                 more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
                 problems.append(f"{what} in cluster {', '.join(keys[:_LISTED_MAX])}{more}")
-        awake = sorted({key for presence in links.present.values() for key in presence.demanded})
-        return FleetStatus(hosts, list(state.placements.values()), awake, problems)
+        return problems
 
 
 def _network(settings: ServiceSettings, tasks: Tasks) -> Network:

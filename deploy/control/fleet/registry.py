@@ -18,6 +18,7 @@ from deploy.control.fleet.state import Changes, Placement, Slot
 from deploy.control.service import model
 from deploy.control.service.clusters import Cluster, ClusterStore, new_identifier
 from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import Condition, NamedClusters
 from deploy.control.service.operations import Caller, Operations, Response, over_quota
 from deploy.control.service.settings import ServiceSettings
@@ -44,7 +45,13 @@ class Registry:
     """Implements the service's `api.Calls`, `operations.Records` and `named_clusters.Hosts` on the control state."""
 
     def __init__(
-        self, settings: ServiceSettings, control: Control, links: Links, store: ClusterStore, loads: Loads
+        self,
+        settings: ServiceSettings,
+        control: Control,
+        links: Links,
+        store: ClusterStore,
+        loads: Loads,
+        monitor: Monitor,
     ) -> None:
         self._settings = settings
         self._control = control
@@ -53,7 +60,7 @@ class Registry:
         self._store = store
         self._loads = loads
         operations_in = functools.cache(lambda region: Operations(replace(settings, region=region), self, None))
-        self._operations = NamedClusters(settings, self, self, operations_in)
+        self._operations = NamedClusters(settings, self, self, operations_in, monitor)
         links.serve(_ASLEEP, store.asleep_seconds)
 
     @property
@@ -70,6 +77,8 @@ class Registry:
                 raise ApiError("UnrecognizedClientException", "The security token included in the request is invalid.")
             return await self._operations.call(request, caller)
 
+        if type(request).__name__ in model.POLLED_OPERATIONS:
+            return await run()
         if model.ALL_OPERATIONS[type(request).__name__].method == "GET":
             with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
                 await self._control.refresh()

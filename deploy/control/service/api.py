@@ -25,7 +25,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from deploy.control.service.audit import AuditLog, Entry, Identity
 from deploy.control.service.console import ServiceConsole
-from deploy.control.service.model import ALL_OPERATIONS, ApiError, Shape, decode_request, invalid
+from deploy.control.service.model import ALL_OPERATIONS, POLLED_OPERATIONS, ApiError, Shape, decode_request, invalid
 from deploy.control.service.operations import Caller, Response
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
@@ -47,6 +47,7 @@ CALLS_MAX = 256
 """How many authenticated calls may be in progress. Further ones get a ThrottlingException, which AWS's SDKs retry."""
 TEXT_LENGTH_MAX = 500
 """Limit on text that repeats a caller's input, in error messages and in the audit log."""
+POLLS_MAX = 10_000
 _UNKNOWN = "UnknownOperation"
 
 
@@ -108,6 +109,7 @@ class _Handler:
         self._keys = AccessKeys(settings.access_keys_file)
         self._audit = AuditLog(settings.directory, settings.audit_bytes_max)
         self._call_count = 0
+        self._minute, self._polls = 0.0, set[bytes]()
         self._turn = asyncio.Lock()
 
     async def handle(self, name: str, request: web.Request) -> web.Response:
@@ -133,9 +135,17 @@ class _Handler:
             entry.error_code = headers["x-amzn-ErrorType"] = error.name
             entry.error_message = _bounded(str(error))
             status, response = error.status, {"message": entry.error_message, **error.members}
-        await self._audit.write(entry)
+        if name not in POLLED_OPERATIONS or entry.error_code or self._is_first_of_minute(entry):
+            await self._audit.write(entry)
         body = msgspec.json.encode(response)
         return web.Response(status=status, body=body, headers=headers, content_type="application/json")
+
+    def _is_first_of_minute(self, entry: Entry) -> bool:
+        if (minute := time.monotonic() // 60) != self._minute or len(self._polls) >= POLLS_MAX:
+            self._minute, self._polls = minute, set()
+        count = len(self._polls)
+        self._polls.add(msgspec.json.encode((entry.user_identity, entry.source_address, entry.request_parameters)))
+        return len(self._polls) > count
 
     async def _call(self, name: str, request: web.Request, entry: Entry) -> Response:
         """Carry out a call, and add its caller and its parameters to the audit entry as they become known."""

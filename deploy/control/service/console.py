@@ -49,7 +49,9 @@ class ServiceConsole:
     def routes(self) -> list[web.RouteDef]:
         """Return the routes. They refuse pages of other origins, which the signed operations need not do."""
         settings = self._settings
-        site = Site(profile=settings.profile, region=settings.region, zone=settings.zone, pg_port=settings.pg_port)
+        site = Site(
+            profile=settings.profile, region=settings.region, zone=settings.zone, is_fleet=bool(settings.fleet_host)
+        )
         routes = [
             web.get("/", _index),
             web.get("/console/sql/{identifier}", self._relay),

@@ -51,15 +51,24 @@ class Outcome(msgspec.Struct, frozen=True):
     content: str = ""
 
 
+class Backup(msgspec.Struct, order=True, rename="camel"):
+    """What a tenant may know about the latest backup of its cluster. `at` is a Unix time."""
+
+    at: float
+    has_failed: bool
+
+
 class Maintenance:
     """The schedule of one host.
 
     Attributes:
         is_in_charge: Whether this host backs up a cluster. In a fleet, only one of its members' hosts does.
+        backups: The latest backup of each cluster that this host is in charge of, by the ID of its first peer.
     """
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor) -> None:
         self.is_in_charge: Callable[[Cluster], bool] = lambda _: True
+        self.backups: dict[str, Backup] = {}
         self._settings = settings
         self._store = store
         self._supervisor = supervisor
@@ -90,7 +99,7 @@ class Maintenance:
 
     async def _repeat(self, kind: str, seconds: float, work: Callable[[Cluster, Outcome], Awaitable[Outcome]]) -> None:
         while seconds:
-            errors = {}
+            errors, backups = {}, {}
             for identifier in [each.identifier for each in self._store.all()]:
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
                 if (cluster := self._store.get(identifier)) is None or not cluster.takes_clients:
@@ -107,11 +116,16 @@ class Maintenance:
                         await asyncio.to_thread(replace_file, file, msgspec.json.encode(outcome))
                 except OSError as error:
                     outcome = Outcome(time.time(), outcome.error or str(error))
+                if kind == "backup":
+                    key = cluster.placement or identifier
+                    backups[key] = self.backups[key] = Backup(outcome.at, bool(outcome.error))
                 if outcome.error and self._store.get(identifier) is not None:
                     errors[identifier] = self._errors[kind][identifier] = outcome.error
                     if outcome != last:
                         logger.error("cluster %s: the %s has failed: %s", identifier, kind, outcome.error)
             self._errors[kind] = errors
+            if kind == "backup":
+                self.backups = backups
             await asyncio.sleep(min(seconds / 10, CHECK_SECONDS_MAX))
 
     def _data(self, cluster: Cluster) -> Path:

@@ -266,6 +266,14 @@ class ResetClusterPassword(Shape, frozen=True):
     name: Name
 
 
+class GetOverview(ListNamedClusters, frozen=True):
+    pass
+
+
+class GetClusterStatus(Shape, frozen=True):
+    identifier: ClusterId
+
+
 class Operation(NamedTuple):
     """The route of an operation, and its request class."""
 
@@ -304,7 +312,12 @@ NAMED_OPERATIONS = {
     "ResetClusterPassword": Operation("POST", "/named-cluster/{name}/password", ResetClusterPassword),
 }
 """The operations that DSQL lacks (`named_clusters.py`)."""
-ALL_OPERATIONS = OPERATIONS | NAMED_OPERATIONS
+POLLED_OPERATIONS = {
+    "GetOverview": Operation("GET", "/overview", GetOverview),
+    "GetClusterStatus": Operation("GET", "/overview/{identifier}", GetClusterStatus),
+}
+"""The console repeats these, so they wait for no quorum, and are audited once a minute for each caller."""
+ALL_OPERATIONS = OPERATIONS | NAMED_OPERATIONS | POLLED_OPERATIONS
 
 
 class Unsupported(NamedTuple):

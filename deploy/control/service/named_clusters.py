@@ -14,16 +14,18 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple, Protocol
 from urllib.parse import quote
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from deploy.control.service import model
 from deploy.control.service.clusters import Cluster
 from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.monitor import Monitor
 from deploy.control.service.operations import CREATION_LOCK, Caller, Operations, Records, Response, is_retry, receipt_of
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.certificates import derive_secret
 from deploy.server.config import is_loopback
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
 from frontend.wire.auth.admission import OWNER_ROLE
 from frontend.wire.auth.iam import ADMIN_ROLE, action_for
 from frontend.wire.auth.scram import make_verifier, parse_verifier, password_matches
@@ -64,9 +66,11 @@ class Hosts(Protocol):
 class SingleHost:
     """Implements `api.Calls` and `Hosts` for a service that is not part of a fleet."""
 
-    def __init__(self, settings: ServiceSettings, store: Records, operations: Operations, nodes: Supervisor) -> None:
+    def __init__(
+        self, settings: ServiceSettings, store: Records, operations: Operations, nodes: Supervisor, monitor: Monitor
+    ) -> None:
         self.regions = operations.regions
-        self.call = NamedClusters(settings, store, self, lambda _: operations).call
+        self.call = NamedClusters(settings, store, self, lambda _: operations, monitor).call
         self._address = settings.client_host(), settings.pg_port
         self._nodes = nodes
 
@@ -80,14 +84,20 @@ class SingleHost:
 
 
 class NamedClusters:
-    """Carries out `model.NAMED_OPERATIONS`, and passes all other requests to the `Operations` of their region."""
+    """Carries out Boreal's own operations, and passes all other requests to the `Operations` of their region."""
 
     def __init__(
-        self, settings: ServiceSettings, store: Records, hosts: Hosts, operations_in: Callable[[str], Operations]
+        self,
+        settings: ServiceSettings,
+        store: Records,
+        hosts: Hosts,
+        operations_in: Callable[[str], Operations],
+        monitor: Monitor,
     ) -> None:
         self._settings = settings
         self._store = store
         self._hosts = hosts
+        self._monitor = monitor
         self._operations_in = operations_in
         self._secret = settings.password_secret()
 
@@ -95,6 +105,14 @@ class NamedClusters:
         """Authorize and carry out a request, with the errors of `Operations.call`."""
         operations = self._operations_in(caller.region)
         match request:
+            case model.GetOverview():
+                is_operator = caller.may("GetFleet", self._settings.cluster_arn(DEFAULT_ACCOUNT, "*"))
+                listing = self._list(request, caller) | {"hasBackups": bool(self._settings.backup_target)}
+                return await self._monitor.overview(listing, is_operator=is_operator)
+            case model.GetClusterStatus(identifier):  # the status names tables, so GetCluster is not enough
+                group = self._find(identifier, "DbConnectAdmin", caller)
+                group.sort(key=lambda each: each.identifier != identifier)
+                return asdict(await self._monitor.cluster_report(group))
             case model.ListNamedClusters():
                 return self._list(request, caller)
             case model.GetNamedCluster():

@@ -31,6 +31,7 @@ from deploy.control.service.isolation import public_environment
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metrics import ServiceMetrics
+from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import SingleHost
 from deploy.control.service.operations import Operations
 from deploy.control.service.restores import Adopter, serve_restore
@@ -157,8 +158,11 @@ async def _serve(
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
+        monitor = Monitor(store, supervisor, maintenance)
         calls = (
-            fleet.calls if fleet else SingleHost(settings, store, Operations(settings, store, lifecycle), supervisor)
+            fleet.calls
+            if fleet
+            else SingleHost(settings, store, Operations(settings, store, lifecycle), supervisor, monitor)
         )
         destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
         router = Router(settings, destinations, ServerCertificates(settings, files))
@@ -215,6 +219,12 @@ def _api_name(settings: ServiceSettings) -> str:
     """Return the host in the API's URL. A wildcard address has no name of its own, so it gets one in the zone."""
     is_unnamed = settings.api_host in ("", "0.0.0.0", "::") or (settings.fleet_host and settings.api_uses_tls)
     return f"api.{settings.zone}" if is_unnamed else settings.api_host
+
+
+def api_url(settings: ServiceSettings) -> str:
+    """Return the URL of the API and the console."""
+    name, scheme = _api_name(settings), "https" if settings.api_uses_tls else "http"
+    return f"{scheme}://{f'[{name}]' if ':' in name else name}:{settings.api_port}"
 
 
 def _certificates(settings: ServiceSettings, regions: Collection[str] = ()) -> LocalTls:
@@ -277,8 +287,7 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) 
     variables = client_variables(
         key=key, region=settings.region, host=settings.pg_host, port=settings.pg_port, tls=files
     )
-    name = _api_name(settings)
-    url = f"{'https' if settings.api_uses_tls else 'http'}://{f'[{name}]' if ':' in name else name}:{settings.api_port}"
+    url = api_url(settings)
     variables |= {"AWS_ENDPOINT_URL_DSQL": url, "CLUSTER_ZONE": settings.zone}
     if settings.api_uses_tls:
         variables["AWS_CA_BUNDLE"] = str(files.bundle_file)

@@ -211,6 +211,11 @@ class Supervisor:
         """Check whether the cluster has a process."""
         return identifier in self._clusters and self._clusters[identifier].process is not None
 
+    def is_running(self, identifier: str) -> bool:
+        """Check whether the cluster has a process that is not paused."""
+        cluster = self._clusters.get(identifier)
+        return cluster is not None and cluster.process is not None and not cluster.process.is_paused
+
     def loads(self) -> dict[str, NodeLoad]:
         """Return the latest reports of the SQL nodes that have peers and are running, by identifier."""
         late_at = time.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS

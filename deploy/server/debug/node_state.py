@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from deploy.server.config import Config
+from deploy.server.monitoring.metric_history import Point
 from deploy.server.monitoring.status import NodeStatus
 
 if TYPE_CHECKING:
@@ -24,22 +25,24 @@ class Picture(msgspec.Struct):
         settings: The settings in effect.
         metrics: The same text as `GET /metrics`.
         tasks: Stack traces of the tasks in the event loop.
+        history: The points of the console's charts.
     """
 
     status: NodeStatus
     settings: dict[str, Any]
     metrics: str
     tasks: str
+    history: list[Point] = []
 
 
-def capture_node_state(status: NodeStatus, config: Config, metrics: Collector) -> Picture:
+def capture_node_state(status: NodeStatus, config: Config, metrics: Collector, history: list[Point]) -> Picture:
     """Capture the node's diagnostic state. Must be called in the node's event loop."""
     # not needed by processes that only decode a `Picture`
     from prometheus_client import CollectorRegistry, generate_latest
 
     registry = CollectorRegistry()
     registry.register(metrics)
-    return Picture(status, shown_settings(config), generate_latest(registry).decode(), "\n".join(_tasks()))
+    return Picture(status, shown_settings(config), generate_latest(registry).decode(), "\n".join(_tasks()), history)
 
 
 def shown_settings(config: Config) -> dict[str, Any]:

@@ -571,7 +571,7 @@ class Node:
             NodeMetrics,  # already loaded by the HTTP server that received this request
         )
 
-        return capture_node_state(await self.full_status(), self.config, NodeMetrics(self))
+        return capture_node_state(await self.full_status(), self.config, NodeMetrics(self), list(self.history.points))
 
     # ── fatal errors ───────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -8,6 +8,7 @@ const ICONS = {
   query: "M4 6l6 6-6 6M13 18h7",
   cluster: "M9 3h6v6H9zM2 15h6v6H2zM16 15h6v6h-6zM12 9v3M5 15v-3h14v3",
   clusters: "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
+  fleet: "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0h18M12 3q-8 9 0 18 8-9 0-18",
   activity: "M2 12h4l3-8 6 16 3-8h4",
   history: "M3 12a9 9 0 1 0 3-6.7L3 8M3 3v5h5M12 7v5l3 2",
   usage: "M5 20v-8M12 20V4M19 20V9",
@@ -16,6 +17,7 @@ const ICONS = {
   tables: "M4 4h16v16H4zM8 9h8M8 15h8",
   view: "M2 12q10-14 20 0-10 14-20 0M10 12a2 2 0 1 0 4 0 2 2 0 1 0-4 0",
   lock: "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4",
+  unlocked: "M5 11h14v10H5zM8 11V6a4 4 0 0 1 8-1",
   chevron: "M9 6l6 6-6 6",
   refresh: "M21 12a9 9 0 1 1-3-6.7L21 8M21 3v5h-5",
   theme: "M20 14a8 8 0 1 1-10-10 7 7 0 0 0 10 10",
@@ -57,6 +59,18 @@ export const Code = ({ children }) => html`<pre class="code" tabindex="0">${chil
 
 export const Field = ({ label, ...attributes }) => html`
   <label class="field">${label}<input spellcheck=${false} autocapitalize="off" ...${attributes} /></label>`;
+
+/** `options` is a list of [value, text]. */
+export const Choice = ({ label, options, value, onChange }) => html`
+  <label class="field">
+    ${label}
+    <select aria-label=${label} value=${value} onChange=${(event) => onChange(event.target.value)}>
+      ${options.map(([each, text = each]) => html`<option key=${each} value=${each}>${text}</option>`)}
+    </select>
+  </label>`;
+
+/** Show the parts of a message that are in backticks as code. */
+export const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
 
 /** `items` is a list of [label, value]. */
 export const Facts = ({ items, kind = "facts" }) => html`

@@ -16,10 +16,12 @@ import { SignIn } from "./sign_in.js";
 import { DATABASES } from "./statements.js";
 import { html, render, useEffect, useErrorBoundary, useLayoutEffect, useState } from "./vendor/preact.js";
 
-const SQL_PAGES = { Activity: ActivityPage, History: HistoryPage, Usage: UsagePage };
-const PAGES = site.is_witness ? { Cluster: ClusterPage }
-  : isService ? { Clusters: ClustersPage, Query: QueryPage, Tables: TablesPage, ...SQL_PAGES }
-  : { Query: QueryPage, Tables: TablesPage, Cluster: ClusterPage, ...SQL_PAGES };
+const HOME = site.is_fleet ? "Fleet" : "Clusters";
+const PAGES = site.is_witness ? { Cluster: ClusterPage } : {
+  ...(isService && { [HOME]: ClustersPage }),
+  Query: QueryPage, Tables: TablesPage, Cluster: ClusterPage,
+  Activity: ActivityPage, History: HistoryPage, Usage: UsagePage,
+};
 const TRUSTED_ACCOUNT = site.trusts ? { role: "postgres", database: "postgres", password: "" } : null;
 
 const pageInUrl = () => Object.keys(PAGES).find((name) => location.hash === `#${name.toLowerCase()}`);
@@ -65,7 +67,15 @@ function Identity({ account, onChange }) {
   const load = async () => (isService ? [] : inNewSession(account, (connection) => connection.rows(DATABASES)));
   const { data = [] } = usePolling(load, [account]); // the page reports the same errors
   if (isService) {
-    return account.cluster && html`<span class="identity">${account.role} on <b>${account.cluster.name}</b></span>`;
+    const { cluster } = account;
+    const move = ({ target }) =>
+      onChange({ ...account, cluster: { ...cluster, ...cluster.regions[target.selectedIndex] } });
+    return cluster && html`
+      <span class="identity">${account.role} on <b>${cluster.name}</b></span>
+      ${cluster.regions?.length > 1 && html`
+        <select aria-label="Region" value=${cluster.region} onChange=${move}>
+          ${cluster.regions.map(({ region }) => html`<option key=${region} value=${region}>${region}</option>`)}
+        </select>`}`;
   }
   const names = [...new Set([account.database, ...data.map(({ name }) => name)])].sort();
   return html`
@@ -82,9 +92,9 @@ function Content({ page, account, onAccount }) {
   const Shown = PAGES[page];
   if (bug) return html`<div class="page"><${Failure} error=${bug} /><p>Reload the page to continue.</p></div>`;
   // The Cluster page needs no session, so it also works on a node that cannot run SQL.
-  if (!account && page !== "Cluster") return html`<${SignIn} onSignIn=${onAccount} />`;
-  if (isService && !account.cluster && page !== "Clusters") {
-    return html`<${Empty} title="No cluster is open"><a href="#clusters">Choose a cluster</a><//>`;
+  if (!account && (isService || page !== "Cluster")) return html`<${SignIn} onSignIn=${onAccount} />`;
+  if (isService && !account.cluster && page !== HOME) {
+    return html`<${Empty} title="No cluster is open"><a href="#${HOME.toLowerCase()}">Choose a cluster</a><//>`;
   }
   // The Query page stays in the document, which keeps its results and its transaction.
   if (page === "Query" && !hasQueried) setHasQueried(true);

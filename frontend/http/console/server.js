@@ -1,25 +1,26 @@
 // Everything that the console asks of its server, with the credentials of the person who has signed in.
 //
 // An `account` is {role, database} with either {password} or an access key {keyId, secret}. Under `boreal serve` it
-// also has the chosen `cluster`: {identifier, name}.
+// also has the chosen `cluster`: {name, profile, regions}, with the {identifier, region} of one of those regions.
 
 import { Connection, failure } from "./postgres.js";
 import { createToken, signedFetch } from "./sigv4.js";
 
 const FETCH_MS_MAX = 5000;
+const CHANGE_MS_MAX = 60_000;
 
 /** The server's description of itself: `Site` in frontend/http/web_console.py. */
 export const site = await (await fetch("/console/site.json")).json();
 export const isService = site.zone !== "";
-export const isStrict = site.profile === "dsql-strict";
-
-export const endpointOf = (cluster) => (isService ? `${cluster.identifier}.${site.zone}` : site.endpoint);
+export const isStrict = (account) => (account.cluster?.profile ?? site.profile) === "dsql-strict";
 
 async function passwordOf(account) {
   // The password is sent without waiting for the server, whose refusal would come too late.
   if (!isSecureContext) throw failure({ code: "28000", message: "signing in from another machine requires https://" });
   if (!account.keyId) return account.password;
-  return createToken(account, site.region, endpointOf(account.cluster), account.role);
+  const { identifier, region = site.region } = account.cluster ?? {};
+  const endpoint = isService ? `${identifier}.${site.zone.replace(`.${site.region}.`, `.${region}.`)}` : site.endpoint;
+  return createToken(account, region, endpoint, account.role);
 }
 
 /**
@@ -96,9 +97,10 @@ export async function fetchText(account, path) {
 }
 
 /** Call the `dsql` API with the account's access key, and return the response. Errors have AWS's name as `code`. */
-export async function callApi(account, method, path, members = {}) {
+export async function callApi(account, method, path, members = {}, region = site.region) {
   const [query, body] = method === "POST" ? [{}, JSON.stringify(members)] : [members, ""];
-  const response = await signedFetch(account, site.region, method, path, query, body).catch(unreachable);
+  const signal = AbortSignal.timeout(path.startsWith("/overview") ? FETCH_MS_MAX : CHANGE_MS_MAX);
+  const response = await signedFetch(account, region, method, path, query, body, signal).catch(unreachable);
   const content = await response.json();
   if (!response.ok) throw failure({ code: response.headers.get("x-amzn-ErrorType"), message: content.message });
   return content;

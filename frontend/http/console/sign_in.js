@@ -10,7 +10,7 @@ const usesIam = site.region !== "";
 async function verify(account) {
   if (!isService) return inNewSession(account, () => null);
   // A key that may only connect is valid too.
-  await callApi(account, "GET", "/cluster", { "max-results": 1 }).catch((error) => {
+  await callApi(account, "GET", "/overview").catch((error) => {
     if (error.code !== "AccessDeniedException") throw error;
   });
 }

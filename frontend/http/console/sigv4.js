@@ -43,12 +43,12 @@ export async function createToken(key, region, host, role) {
 }
 
 /** Send a signed request to this page's server, and return the Response. `path` must need no percent-encoding. */
-export async function signedFetch(key, region, method, path, query, body) {
+export async function signedFetch(key, region, method, path, query, body, signal) {
   const date = currentDate();
   const headers = { host: location.host, "x-amz-date": date };
   const signed = await signature(key, date, region, { method, path, query, headers, body });
   const credential = `Credential=${key.keyId}/${scopeOf(date, region)}`;
   const authorization = `${ALGORITHM} ${credential}, SignedHeaders=host;x-amz-date, Signature=${signed}`;
   const options = { method, body: body || null, headers: { authorization, "x-amz-date": date }, cache: "no-store" };
-  return fetch(`${path}?${encodeQuery(query)}`, options);
+  return fetch(`${path}?${encodeQuery(query)}`, { ...options, signal });
 }

@@ -16,7 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from datetime import datetime
 from decimal import Decimal
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -36,6 +36,7 @@ from deploy.server.sandbox.local_cluster import LocalCluster
 from deploy.tools.cli.demo import load_shop
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.sigv4 import create_token
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
 from tests.deploy.control.service.aws import Service
 from tests.server import Server
 
@@ -698,8 +699,7 @@ def test_dsql_profiles(profile: str, open_console: Open) -> None:
 
 def test_clusters(tmp_path: Path, open_console: Open) -> None:
     with Service(tmp_path) as service:
-        # The page can list a cluster that is gone by the time it asks for the details.
-        console = open_console(service.addresses.api_url, "status of 40[34]")
+        console = open_console(service.addresses.api_url, "status of 403")
         console.sign_in({"Access key ID": service.key.id, "Secret access key": "wrong"})
         console.shows("The secret access key is wrong")
         console.sign_in({"Secret access key": service.key.secret})
@@ -708,8 +708,10 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.shows("No cluster is open")
         console.visit("Clusters")
         console.click("Create cluster")
-        console.fill({"Name (optional)": "shop"})
+        console.fill({"Name": "shop"})
         console.click("Create")
+        console.shows("Connect to shop")
+        console.click("Close")
         expect(console.page.get_by_role("dialog")).to_have_count(0)
         console.click("Open")
         console.click("Open")
@@ -725,6 +727,8 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.shows("57014")
         console.visit("History")
         console.shows("public.t")
+        console.visit("Cluster")
+        console.shows("Commit latency")
 
         console.visit("Clusters")
         console.click("Connect")
@@ -732,15 +736,17 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.page.context.grant_permissions(["clipboard-read", "clipboard-write"])
         console.click("Copy")
         console.shows("Copied")
-        assert console.page.evaluate("navigator.clipboard.readText()") == f"boreal service sql {listed['identifier']}"
+        with psycopg.connect(console.page.evaluate("navigator.clipboard.readText()")) as owner:
+            assert owner.execute("TABLE t").fetchall() == [(2,)]
+            expect(console.page.locator("body")).not_to_contain_text(owner.info.password)
         console.inspect("clusters-connect")
         console.click("Close")
-        console.click("Copy")
-        console.fill({"Name (optional)": "earlier", "Point in time": point})
-        console.inspect("clusters-copy")
-        console.click("Copy")
+        console.click("Branch")
+        console.fill({"Name": "earlier", "Point in time": point})
+        console.inspect("clusters-branch")
+        console.click("Create")
         copy = console.page.get_by_role("row").filter(has_text="earlier")
-        expect(copy).to_contain_text(re.compile("Copy of shop.*active"))
+        expect(copy).to_contain_text(re.compile("Branch of shop.*(active|asleep)"))
         console.inspect("clusters")
         copy.get_by_role("button", name="Open").click()
         console.click("Open")
@@ -756,8 +762,137 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.click("Delete the cluster")
         expect(console.page.locator("tbody tr")).to_have_text([re.compile("^shop")])
         expect(console.page.locator("body")).not_to_contain_text("earlier")
-        assert service.client().list_clusters()["clusters"] == [listed]
+        until(lambda: service.client().list_clusters()["clusters"] == [listed])
         console.page.close()
+
+
+def open_fleet(fleet: Fleet, number: int, open_console: Open) -> Console:
+    service = fleet.services[number]
+    console = open_console(service.addresses.api_url, "net::ERR_")
+    console.sign_in({"Access key ID": service.key.id, "Secret access key": service.key.secret})
+    return console
+
+
+def create_in_dialog(console: Console, name: str, choices: dict[str, str]) -> str:
+    """Create a cluster, and return its URL."""
+    console.click("Create cluster")
+    console.fill({"Name": name})
+    for label, choice in choices.items():
+        console.find("combobox", label).select_option(label=choice)
+    console.inspect(f"fleet-create-{name}")
+    console.click("Create")
+    console.page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    console.find("group", "URL").get_by_role("button").click()
+    console.shows("Copied")
+    console.inspect(f"fleet-connect-{name}")
+    console.click("Close")
+    return str(console.page.evaluate("navigator.clipboard.readText()"))
+
+
+@contextmanager
+def writing(url: str) -> Iterator[None]:
+    """Insert into the table `t` on four connections."""
+    stop = threading.Event()
+
+    def write() -> None:
+        with psycopg.connect(url, autocommit=True) as connection:
+            while not stop.is_set():
+                connection.execute("INSERT INTO t VALUES (1)")
+
+    with ThreadPoolExecutor(4) as threads:
+        writers = [threads.submit(write) for _ in range(4)]
+        try:
+            yield
+        finally:
+            stop.set()
+    for each in writers:
+        each.result()
+
+
+def test_a_fleet_loses_a_host_a_region_and_its_quorum(tmp_path: Path, open_console: Open) -> None:
+    fleet = Fleet(
+        tmp_path,
+        EAST,
+        OHIO,
+        WEST,
+        EAST,
+        wan="12ms,60ms,50ms",
+        backup_target=str(tmp_path / "backups"),
+        backup_seconds=100,
+    )
+    for number, zone in enumerate((f"{EAST}a", f"{OHIO}a", f"{WEST}a", f"{EAST}b")):
+        fleet.config(number).write_text(f'{fleet.config(number).read_text()}availability_zone = "{zone}"')
+    with fleet:
+        console = open_fleet(fleet, 0, open_console)
+        url = create_in_dialog(console, "shop", {})
+        create_in_dialog(console, "ledger", {"Compatible with": "Aurora DSQL, strictly", "Witness region": EAST})
+        ledger = fleet.services[0].call("GetNamedCluster", name="ledger")
+        assert (ledger["profile"], ledger["witnessRegion"]) == ("dsql-strict", EAST)
+        shop = console.page.get_by_role("row").filter(has=console.find("link", "shop"))
+        with psycopg.connect(url) as connection:
+            connection.execute("CREATE TABLE t (n int)")
+        expect(shop).to_contain_text(re.compile(f"active{EAST}.*standby.*{OHIO}voter{WEST}witness.* ago"))
+        console.shows("Healthy.")
+        round_trip = console.find("group", f"Region {EAST}").get_by_role("definition").last
+        expect(round_trip).to_have_text(re.compile(r"^([6-9]\d|\d{3})[.\d]* ms"))
+        console.inspect("fleet-healthy")
+        console.find("link", "ledger").click()
+        console.shows("The cluster is asleep")
+        console.visit("Fleet")
+
+        with writing(url):
+            expect(shop).to_contain_text(re.compile(r"4 connections[1-9]"))
+            console.inspect("fleet-under-load")
+            console.find("link", "shop").click()
+            expect(console.find("group", "Throughput")).to_contain_text(re.compile(r"This node[1-9]"))
+            console.inspect("fleet-cluster-under-load")
+        console.find("combobox", "Region").select_option(OHIO)
+        console.shows(f"in {OHIO} sees it")
+        console.visit("Query")
+        console.run("SELECT DISTINCT n FROM t")
+        console.has_cells("1")
+        console.visit("Fleet")
+        shop.get_by_role("button", name="Branch").click()
+        console.fill({"Name": "trial"})
+        console.inspect("fleet-branch")
+        console.click("Create")
+        trial = console.page.get_by_role("row").filter(has_text="Branch of shop")
+        expect(trial).to_contain_text(re.compile(f"(active|asleep).*{WEST}witness"))
+        trial.get_by_role("button", name="Turn off").click()
+        trial.get_by_role("button", name="Delete", exact=True).click()
+        console.click("Delete the cluster")
+        expect(trial).to_have_count(0)
+
+        tenant = fleet.services[0].new_key(account="555555555555")
+        foreign = fleet.services[0].call("CreateNamedCluster", tenant, name="foreign", regions=[OHIO, WEST])
+        fleet.power_off(3)
+        expect(console.find("group", f"Host {EAST}b")).to_contain_text("unreachable")
+        expect(shop).to_contain_text("standby unreachable")
+        console.shows(f"Some hosts in {EAST} do not respond")
+        console.inspect("fleet-host-down")
+        onward = console.find("link", f"Continue in {OHIO}")
+        expect(console.find("group", f"Host {OHIO}a")).to_contain_text("up")
+        fleet.power_off(0)
+        expect(onward).to_have_attribute("href", fleet.services[1].addresses.api_url)
+        console.inspect("fleet-own-host-down")
+
+        console = open_fleet(fleet, 1, open_console)
+        console.shows(f"Region {EAST} is unreachable")
+        console.shows("One more failure can stop ledger, shop")
+        assert foreign["identifier"] not in str(fleet.services[1].call("GetOverview"))
+        console.inspect("fleet-region-down")
+        console.find("link", "shop").click()
+        console.visit("Query")
+        expect(console.run("INSERT INTO t VALUES (2)")).to_contain_text("INSERT 0 1")
+        console.visit("Cluster")
+        console.shows("unreachable")
+        console.inspect("fleet-cluster-region-down")
+
+        fleet.power_off(2)
+        console = open_fleet(fleet, 1, open_console)
+        console.shows("Too few members are up to serve ledger, shop")
+        console.shows("reaches no quorum")
+        console.inspect("fleet-no-quorum")
 
 
 # ── other origins ───────────────────────────────────────────────────────────────────────────────────────────────────

@@ -58,12 +58,12 @@ export function ActivityPage({ account }) {
         <${Notice}>
           The role ${account.role} sees the details of only its own work. Members of <code>pg_monitor</code> see all.
         <//>`}
-      <${Sessions} session=${session} sessions=${sessions} />
+      <${Sessions} account=${account} session=${session} sessions=${sessions} />
       <${Card} title="Statements by cost" note="The top 50 in sys.statements">
         <${Loaded} from=${statements}>${(rows) => html`
           <${Table} label="Statements" columns=${STATEMENT_COLUMNS} rows=${rows}>
             <${Empty} title="No statements are recorded">
-              ${isStrict ? "The profile dsql-strict records none. The Usage page shows cost by role." : html`
+              ${isStrict(account) ? "The profile dsql-strict records none. The Usage page shows cost by role." : html`
                 <p>A superuser can start recording, for sessions that begin afterward:</p>
                 <${Code}>${ENABLE_TRACKING}<//>`}
             <//>
@@ -87,7 +87,7 @@ export function ActivityPage({ account }) {
     <//>`;
 }
 
-function Sessions({ session, sessions }) {
+function Sessions({ account, session, sessions }) {
   const [ending, setEnding] = useState(null);
   const { run, error } = useAction();
   const signal = (text, { pid }) => session.rows(text, [pid]).then(sessions.reload);
@@ -110,7 +110,7 @@ function Sessions({ session, sessions }) {
     ["For", (row) => duration(row.state_ms), "number"],
     ["Transaction", (row) => duration(row.transaction_ms), "number"],
     ["Latest statement", statement, "wide"],
-    ...(isStrict ? [] : [["Actions", actions, "number"]]),
+    ...(isStrict(account) ? [] : [["Actions", actions, "number"]]),
   ];
   const rows = sessions.data ?? [];
   const waiting = rows.filter((row) => row.blockers);

@@ -1,14 +1,15 @@
-// The Cluster page: what GET /status and GET /metrics?history of this node report.
+// The Cluster page: what GET /status and GET /metrics?history of this node report, or the service for it.
 
 import { Chart } from "../chart.js";
-import { Badge, Card, Empty, Facts, Failure, Notice, Page, Table } from "../components.js";
+import { Badge, Card, Empty, Facts, Failure, Notice, Page, Table, withCode } from "../components.js";
 import { bytes, count, duration, number, time } from "../format.js";
 import { usePolling } from "../hooks.js";
-import { fetchText, site } from "../server.js";
+import { failure } from "../postgres.js";
+import { callApi, fetchText, isService, site } from "../server.js";
 import { SignIn } from "../sign_in.js";
 import { html, useMemo } from "../vendor/preact.js";
 
-const POLL_MS = 1000;
+const POLL_MS = isService ? 2500 : 1000;
 const CHARTS_POLL_MS = 5000;
 const HOUR_MS = 3_600_000;
 const OUTAGE = /has no leader|is not ready|cannot accept writes|cannot be read/;
@@ -22,26 +23,41 @@ const CHARTS = site.is_witness ? [["Throughput", "transactions per second", WRIT
 ];
 
 const hasJournal = ({ kind }) => kind !== "gateway" && kind !== "storage node";
-const load = async (account) => ({ status: JSON.parse(await fetchText(account, "/status")), atMs: Date.now() });
+
+/** Return {status, history, atMs}. A cluster that is asleep has no status. */
+async function load(account, earlier) {
+  if (isService) {
+    const { problem, ...report } = await callApi(account, "GET", `/overview/${account.cluster.identifier}`);
+    if (problem) throw failure({ message: `the cluster cannot report its state: ${problem}` });
+    return { ...report, atMs: Date.now() };
+  }
+  const status = JSON.parse(await fetchText(account, "/status"));
+  const charts = Date.now() - earlier?.historyAtMs < CHARTS_POLL_MS ? earlier
+    : { history: JSON.parse(await fetchText(account, "/metrics?history")), historyAtMs: Date.now() };
+  return { ...charts, status, atMs: Date.now() };
+}
 
 export function ClusterPage({ account, onAccount }) {
-  const { data, error } = usePolling(() => load(account), [account], POLL_MS);
+  const { data, error } = usePolling((earlier) => load(account, earlier), [account], POLL_MS);
   if (!account && error?.code === "28P01") return html`<${SignIn} onSignIn=${onAccount} />`;
   const status = data?.status;
-  const subtitle = status && `As ${status.name} sees it. Version ${status.version}.`;
+  const place = isService ? ` in ${status?.region}` : "";
+  const subtitle = status && `As ${status.name}${place} sees it. Version ${status.version}.`;
   return html`
-    <${Page} title="Cluster" subtitle=${subtitle}>
+    <${Page} title=${isService ? account.cluster.name : "Cluster"} subtitle=${subtitle}>
       <${Failure} error=${error} />
       ${!data && !error && html`<${Empty} title="Loading…" />`}
-      ${data && error && html`
+      ${data && !status && !error && html`
+        <${Empty} title="The cluster is asleep">It wakes when a client connects. Its charts begin then.<//>`}
+      ${status && error && html`
         <${Notice} tone="warning">
           This is what ${status.name} reported at ${time(data.atMs)}. The console keeps trying.
           ${status.cluster && " The other members may still be serving: open the console of one of them."}
         <//>`}
-      ${data && html`
+      ${status && html`
         <div class="stack ${error ? "stale" : ""}">
           ${!error && html`<${Health} status=${status} />`}
-          <${Charts} account=${account} isStale=${Boolean(error)} />
+          <${Charts} history=${data.history} />
           <${Regions} status=${status} />
           ${status.storage && html`<${Ranges} ranges=${status.storage.ranges} />`}
           <${Figures} status=${status} />
@@ -57,7 +73,6 @@ function Health({ status: { problems = [], draining, cluster, member, member_clu
     ...problems,
     ...lost.map(({ name }) => `Member ${name} cannot be reached from ${member}.`),
   ];
-  const withCode = (text) => text.split("`").map((part, place) => (place % 2 ? html`<code>${part}</code>` : part));
   return html`
     <div class="stack" role="status">
       ${all.map((text) => html`<${Notice} tone=${OUTAGE.test(text) ? "bad" : "warning"}>${withCode(text)}<//>`)}
@@ -133,7 +148,7 @@ function Member({ node, status, cluster }) {
     ...(cluster ? [
       ["Lag", behind === null ? "–" : `${number(behind)} ${behind === 1 ? "entry" : "entries"}`],
       ["Clock offset", duration(isReporter || node.clock_offset_us === null ? null : node.clock_offset_us / 1000)],
-      ["Address", `${node.host}:${node.port}`],
+      ["Address", `${node.host.split("@").at(-1)}:${node.port}`],
     ] : []),
   ];
   return html`
@@ -186,20 +201,17 @@ function Ranges({ ranges }) {
     <//>`;
 }
 
-/** Draw the last hour, or the time since the node started. If `isStale`, the page already shows the failure. */
-function Charts({ account, isStale }) {
-  const { data, error } = usePolling(
-    () => fetchText(account, "/metrics?history").then(JSON.parse), [account], CHARTS_POLL_MS,
-  );
-  const pointsOf = (fields) => (data ?? []).map((point) => [point.at_ms, ...fields.map((field) => point[field])]);
-  const points = useMemo(() => CHARTS.map(([, , series]) => pointsOf(Object.values(series))), [data]);
-  const endMs = data?.at(-1)?.at_ms ?? Date.now();
-  const range = [Math.max(endMs - HOUR_MS, Math.min(data?.[0]?.at_ms ?? endMs, endMs - 60_000)), endMs];
+/** Draw the last hour, or the time since the node started. */
+function Charts({ history }) {
+  const pointsOf = (fields) => history.map((point) => [point.at_ms, ...fields.map((field) => point[field])]);
+  const points = useMemo(() => CHARTS.map(([, , series]) => pointsOf(Object.values(series))), [history]);
+  const endMs = history.at(-1)?.at_ms ?? Date.now();
+  const range = [Math.max(endMs - HOUR_MS, Math.min(history[0]?.at_ms ?? endMs, endMs - 60_000)), endMs];
   const cards = CHARTS.map(([title, unit, series], place) => html`
     <${Card} title=${title} note=${unit}>
       <${Chart} title=${title} labels=${Object.keys(series)} points=${points[place]} range=${range} />
     <//>`);
-  return html`<${Failure} error=${isStale ? null : error} /><div class="cards">${cards}</div>`;
+  return html`<div class="cards">${cards}</div>`;
 }
 
 function fullIn(seconds) {
@@ -224,7 +236,8 @@ function Figures({ status }) {
     <div class="cards">
       <${Card} title="This node"><${Facts} items=${node} /><//>
       ${hasJournal(status) && html`
-        <${Card} title="Journal"><${Facts} items=${journal} /><//>
+        <${Card} title="Journal"><${Facts} items=${journal} /><//>`}
+      ${hasJournal(status) && !isService && html`
         <${Card} title="Backups">
           ${status.backup_at ? html`<${Facts} items=${[["Complete up to", status.backup_at]]} />` : html`
             <${Empty} title="None from this node"><p>Start one with <code>boreal data backup</code>.</p><//>`}

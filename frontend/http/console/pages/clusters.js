@@ -1,179 +1,120 @@
-// The Clusters page of `boreal serve`. It calls the `dsql` API with requests that the browser signs.
+// The first page of `boreal serve`: the account's clusters and, in a fleet, the regions. It wakes no cluster.
 
-import { Badge, Card, Code, Dialog, Empty, Facts, Failure, Field, Loaded, Page, Table } from "../components.js";
-import { localInput, time } from "../format.js";
+import { Badge, Card, Empty, Failure, IconButton, Loaded, Notice, Page, Table } from "../components.js";
+import { Connect, Create, Delete, Open, withCluster } from "../fleet/dialogs.js";
+import { Problems, Regions, State, nameOf, stateOf, toneOf } from "../fleet/health.js";
+import { bytes, count, duration, time } from "../format.js";
 import { useAction, usePolling } from "../hooks.js";
-import { callApi, endpointOf, inNewSession, site } from "../server.js";
-import { html, useMemo, useState } from "../vendor/preact.js";
+import { callApi, site } from "../server.js";
+import { html, useState } from "../vendor/preact.js";
 
-const PAGE_LENGTH = 20;
-const POLL_MS = 1000;
-const TONES = { ACTIVE: "good", CREATING: "accent", DELETING: "warning", FAILED: "bad" };
-
-const nameOf = (cluster) => cluster.tags?.Name || cluster.identifier;
+const POLL_MS = 2000;
 
 async function load(account, after) {
-  const query = { "max-results": PAGE_LENGTH, ...(after && { "next-token": after }) };
-  const { clusters, nextToken } = await callApi(account, "GET", "/cluster", query);
-  const describe = ({ identifier }) => callApi(account, "GET", `/cluster/${identifier}`).catch((error) => {
-    if (error.code === "ResourceNotFoundException") return [];
-    if (error.code === "AccessDeniedException") return { identifier, status: "UNKNOWN", statusReason: error };
-    throw error;
-  });
-  return { clusters: (await Promise.all(clusters.map(describe))).flat(), nextToken };
+  const overview = await callApi(account, "GET", "/overview", after && { "next-token": after });
+  overview.clusters.sort((one, other) => nameOf(one).localeCompare(nameOf(other)));
+  return { ...overview, isPaged: Boolean(after || overview.nextToken), atMs: Date.now() };
 }
-
-// Every call goes to the audit log, so the page polls only while a cluster is changing.
-const pollInterval = (data) => (data?.clusters.some(({ status }) => status.endsWith("ING")) ? POLL_MS : null);
 
 export function ClustersPage({ account, onAccount }) {
   const [cursors, setCursors] = useState([]);
   const [dialog, setDialog] = useState(null);
-  const listing = usePolling(() => load(account, cursors.at(-1)), [account, cursors], pollInterval);
-  const show = (Kind, cluster) => () => setDialog({ Kind, cluster });
-  const update = useAction();
+  const polled = usePolling(() => load(account, cursors.at(-1)), [account, cursors], POLL_MS);
+  const show = (Kind, cluster) => setDialog({ Kind, cluster });
+  const shared = { account, overview: polled.data, show, onAccount, onChanged: polled.reload };
+  const content = ({ fleet, isPaged, nextToken }) => html`
+    <${polled.error ? Outdated : Problems} ...${polled.data} />
+    <div class="stack fleet ${polled.error ? "stale" : ""}">
+      ${fleet && html`<${Regions} regions=${fleet.regions} />`}
+      <${Card} title="Clusters of this account">
+        <${Clusters} ...${shared} />
+        ${isPaged && html`
+          <div class="tools end padded">
+            <button disabled=${!cursors.length} onClick=${() => setCursors(cursors.slice(0, -1))}>Previous</button>
+            <button disabled=${!nextToken} onClick=${() => setCursors([...cursors, nextToken])}>Next</button>
+          </div>`}
+      <//>
+    </div>`;
+  const tools = html`
+    <button onClick=${() => show(Open)}>Open by ID</button>
+    <button class="primary" onClick=${() => show(Create)}>Create cluster</button>`;
+  const subtitle = site.is_fleet ? `As a host in ${site.region} sees it.` : `Region ${site.region}.`;
+  // A dialog may have opened the next one by the time it closes.
+  const close = () => setDialog((current) => (current === dialog ? null : current));
+  return html`
+    <${Page} title=${site.is_fleet ? "Fleet" : "Clusters"} subtitle=${subtitle} tools=${tools}>
+      <${Loaded} from=${polled}>${content}<//>
+      ${dialog && html`<${dialog.Kind} ...${shared} cluster=${dialog.cluster} onClose=${close} />`}
+    <//>`;
+}
 
-  function name({ tags, source }) {
-    const identifier = source?.pointInTime.sourceClusterArn.split("/").at(-1);
-    const origin = listing.data.clusters.find((each) => each.identifier === identifier) ?? { identifier };
+function Outdated({ fleet, atMs }) {
+  const others = fleet?.regions.filter(({ name, consoleUrl }) => consoleUrl && name !== site.region) ?? [];
+  return html`
+    <${Notice} tone="warning">
+      This is what the host reported at ${time(atMs)}.${fleet && " Every other host also has a console."}
+      <div class="tools">${others.map((each) => html`<a href=${each.consoleUrl}>Continue in ${each.name}</a>`)}</div>
+    <//>`;
+}
+
+function Clusters({ account, overview: { clusters, fleet, hasBackups }, show, onAccount, onChanged }) {
+  const update = useAction();
+  function name(cluster) {
+    const { source, profile } = cluster;
+    const origin = clusters.find(({ regions }) => regions.some(({ identifier }) => identifier === source));
     return html`
-      ${tags?.Name ? html`<strong>${tags.Name}</strong>` : html`<span class="muted">No name</span>`}
-      ${source && html`<p class="muted">Copy of ${nameOf(origin)}</p>`}`;
+      <a href="#cluster" onClick=${() => onAccount(withCluster(account, cluster))}><b>${nameOf(cluster)}</b></a>
+      <p class="muted">${source ? `Branch of ${nameOf(origin ?? { identifier: source })}` : profile}</p>`;
   }
-  function protection({ identifier, deletionProtectionEnabled: isOn }) {
-    const toggle = () => callApi(account, "POST", `/cluster/${identifier}`, { deletionProtectionEnabled: !isOn });
-    return isOn === undefined ? "–" : html`
-      <div class="tools">
-        ${isOn ? "on" : "off"}
-        <button class="link" onClick=${() => update.run(() => toggle().then(listing.reload))}>
-          Turn ${isOn ? "off" : "on"}
-        </button>
+  function actions(cluster) {
+    const { regions, status, deletionProtectionEnabled: isProtected } = cluster;
+    const toggle = () => Promise.all(regions.map(({ identifier, region }) =>
+      callApi(account, "POST", `/cluster/${identifier}`, { deletionProtectionEnabled: !isProtected }, region)));
+    return html`
+      <div class="tools end">
+        ${Object.entries({ Open, Connect, Branch: Create }).map(([label, Kind]) => html`
+          <button disabled=${status !== "ACTIVE"} onClick=${() => show(Kind, cluster)}>${label}</button>`)}
+        <button disabled=${isProtected} onClick=${() => show(Delete, cluster)}
+          title="Needs deletion protection to be off">Delete</button>
+        <${IconButton} icon=${isProtected ? "lock" : "unlocked"}
+          label="Turn ${isProtected ? "off" : "on"} deletion protection"
+          onClick=${() => update.run(() => toggle().then(onChanged))} />
       </div>`;
   }
-
-  const actions = (cluster) => html`
-    <div class="tools end">
-      <button disabled=${cluster.status !== "ACTIVE"} onClick=${show(Open, cluster)}>Open</button>
-      <button onClick=${show(Connect, cluster)}>Connect</button>
-      <button disabled=${!cluster.recoveryDetails?.earliestRecoverableTime} onClick=${show(Create, cluster)}
-        title="Needs an active cluster with a recovery period">Copy</button>
-      <button disabled=${cluster.deletionProtectionEnabled} onClick=${show(Delete, cluster)}
-        title="Needs deletion protection to be off">Delete</button>
-    </div>`;
-  const status = (cluster) => html`
-    <${Badge} tone=${TONES[cluster.status]}>${cluster.status.toLowerCase()}<//> ${cluster.statusReason?.message}`;
+  function lastBackup({ backup }) {
+    if (!backup) return hasBackups ? "none known" : html`<span title="Set backup_target to turn them on">off</span>`;
+    const ageMs = Math.max(Math.round(Date.now() / 1000 - backup.at), 1) * 1000;
+    return backup.hasFailed ? html`<${State} of="failed" />` : `${duration(ageMs)} ago`;
+  }
   const columns = [
     ["Name", name],
-    ["ID", (cluster) => html`<code>${cluster.identifier}</code>`],
-    ["Status", status, "wide"],
-    ["Created", (cluster) => time(cluster.creationTime && cluster.creationTime * 1000)],
-    ["Deletion protection", protection],
+    ["State", (cluster) => html`<${State} of=${stateOf(cluster)} />`],
+    ...(fleet ? [["Members", membersOf, "wide"], ["Load", loadOf], ["Size", ({ sizeBytes }) => bytes(sizeBytes)]]
+      : [["Created", ({ creationTime }) => time(creationTime * 1000), "wide"]]),
+    ["Backup", lastBackup],
     ["Actions", actions, "number"],
   ];
-  const list = ({ clusters, nextToken }) => html`
+  return html`
+    <${Failure} error=${update.error} />
     <${Table} label="Clusters" columns=${columns} rows=${clusters} keyOf=${(cluster) => cluster.identifier}>
       <${Empty} title="No clusters yet">A cluster is a database of its own, which sleeps while it is not in use.<//>
-    <//>
-    ${(nextToken || cursors.length > 0) && html`
-      <div class="tools end padded">
-        <button disabled=${!cursors.length} onClick=${() => setCursors(cursors.slice(0, -1))}>Previous</button>
-        <button disabled=${!nextToken} onClick=${() => setCursors([...cursors, nextToken])}>Next</button>
-      </div>`}`;
-  const tools = html`
-    <button onClick=${listing.reload}>Refresh</button>
-    <button onClick=${show(Open, null)}>Open by ID</button>
-    <button class="primary" onClick=${show(Create, null)}>Create cluster</button>`;
-  return html`
-    <${Page} title="Clusters" subtitle="Region ${site.region}, profile ${site.profile}." tools=${tools}>
-      <${Failure} error=${update.error} />
-      <${Card} title="Clusters of this account"><${Loaded} from=${listing}>${list}<//><//>
-      ${dialog && html`
-        <${dialog.Kind} account=${account} cluster=${dialog.cluster} onAccount=${onAccount} onChanged=${listing.reload}
-          onClose=${() => setDialog(null)} />`}
     <//>`;
 }
 
-/** Create an empty cluster, or a copy of `cluster`. */
-function Create({ account, cluster, onChanged, onClose }) {
-  // With the same token, submitting again after a lost response creates no second cluster.
-  const [clientToken, openedMs] = useMemo(() => [crypto.randomUUID(), Date.now()], []);
-  async function create({ name, point, isProtected }) {
-    const target = { timestamp: new Date(point).getTime() / 1000 };
-    await callApi(account, "POST", "/cluster", {
-      clientToken,
-      deletionProtectionEnabled: Boolean(isProtected),
-      ...(name && { tags: { Name: name } }),
-      ...(cluster && { source: { pointInTime: { sourceClusterIdentifier: cluster.identifier, target } } }),
-    });
-    onChanged();
-  }
-  const earliestMs = cluster && Math.ceil(cluster.recoveryDetails.earliestRecoverableTime) * 1000;
-  return html`
-    <${Dialog} title=${cluster ? `Copy ${nameOf(cluster)}` : "Create a cluster"} action=${cluster ? "Copy" : "Create"}
-      onSubmit=${create} onClose=${onClose}>
-      <${Field} label="Name (optional)" name="name" maxlength="256" />
-      ${cluster && html`
-        <${Field} label="Point in time" name="point" type="datetime-local" step="1" required
-          min=${localInput(earliestMs)} defaultValue=${localInput(openedMs)} />
-        <p class="muted">The copy has the data of this time, which can be as early as ${time(earliestMs)}.</p>`}
-      <label><input type="checkbox" name="isProtected" defaultChecked /> Protect the cluster from deletion</label>
-    <//>`;
+function membersOf({ members = [] }) {
+  const badge = ({ name, host, role, state }) => html`
+    <span title="${name}${host && ` on host ${host}`}: ${state}">
+      <${Badge} tone=${toneOf(state)}>
+        ${role === "full" ? "voter" : role}${!["up", "asleep"].includes(state) && ` ${state}`}
+      <//>
+    </span>`;
+  const byRegion = Map.groupBy(members, ({ region }) => region);
+  return [...byRegion.keys()].sort().map((region) => html`
+    <div class="placed"><span>${region}</span>${byRegion.get(region).map(badge)}</div>`);
 }
 
-function Delete({ account, cluster, onAccount, onChanged, onClose }) {
-  async function remove() {
-    await callApi(account, "DELETE", `/cluster/${cluster.identifier}`);
-    if (account.cluster?.identifier === cluster.identifier) onAccount({ ...account, cluster: undefined });
-    onChanged();
-  }
-  return html`
-    <${Dialog} title="Delete ${nameOf(cluster)}?" action="Delete the cluster" tone="danger"
-      onSubmit=${remove} onClose=${onClose}>
-      <p>This deletes all data of the cluster <code>${cluster.identifier}</code>. It cannot be undone.</p>
-    <//>`;
-}
-
-/** Choose the cluster and the role for the other pages. Without `cluster`, ask for its ID. */
-function Open({ account, cluster, onAccount, onClose }) {
-  async function open({ role, identifier = cluster.identifier }) {
-    const chosen = { ...account, role, cluster: { identifier, name: nameOf(cluster ?? { identifier }) } };
-    await inNewSession(chosen, () => null);
-    location.hash = "query";
-    onAccount(chosen);
-  }
-  return html`
-    <${Dialog} title="Open ${cluster ? nameOf(cluster) : "a cluster"}" action="Open"
-      onSubmit=${open} onClose=${onClose}>
-      ${!cluster && html`<${Field} label="Cluster ID" name="identifier" required pattern="[a-z0-9]{26}" />`}
-      <${Field} label="Role" name="role" required defaultValue=${account.role} />
-      <p class="muted">Any role but admin needs an AWS IAM GRANT to the principal of your access key.</p>
-    <//>`;
-}
-
-function Connect({ cluster, onClose }) {
-  const endpoint = endpointOf(cluster);
-  const items = [
-    ["Host", endpoint], ["Port", site.pg_port], ["Database", "postgres"], ["Role", "admin"],
-    ["Password", "an IAM token"], ["TLS", "required, with the host name (SNI)"],
-  ];
-  return html`
-    <${Dialog} title="Connect to ${nameOf(cluster)}" onClose=${onClose}>
-      <${Facts} items=${items} />
-      <p>Load the file <code>dsql.env</code>, as <code>boreal serve</code> shows at its start. Then run:</p>
-      <${Command} text="boreal service sql ${cluster.identifier}" />
-      <p>Or set the variables of psql and other PostgreSQL clients, with a token for 15 minutes:</p>
-      <${Command} text=${`eval "$(boreal service env ${cluster.identifier})"; psql`} />
-      <p class="muted">AWS's connectors need only that file and the host, and create their own tokens.</p>
-    <//>`;
-}
-
-function Command({ text }) {
-  const { run, error } = useAction();
-  const [isCopied, setIsCopied] = useState(false);
-  const copy = () => run(() => navigator.clipboard.writeText(text).then(() => setIsCopied(true)));
-  return html`
-    <div class="tools command">
-      <${Code}>${text}<//><button type="button" onClick=${copy}>${isCopied ? "Copied" : "Copy"}</button>
-    </div>
-    <${Failure} error=${error} />`;
-}
+const loadOf = ({ isAwake, members = [] }) => (!isAwake ? "–" : html`
+  ${count(members.reduce((sum, { connections }) => sum + connections, 0), "connection")}
+  <p class="muted" title="The share of its time in which the busiest node runs or waits for a core">
+    ${Math.round(100 * Math.max(0, ...members.map(({ busy }) => busy)))}% busy
+  </p>`);

@@ -99,7 +99,7 @@ export function QueryPage({ account, hidden }) {
   }
 
   function cancel() {
-    if (!isStrict) return session.connection?.cancel();
+    if (!isStrict(account)) return session.connection?.cancel();
     const hint = "The profile dsql-strict ignores cancel requests, so the console ended the session.";
     session.connection?.close(failure({ code: "57014", message: "the statement was canceled", hint }));
   }
@@ -132,7 +132,8 @@ export function QueryPage({ account, hidden }) {
             <${Badge} tone="warning">${status === "E" ? "Failed transaction" : "In transaction"}<//>
             ${status === "T" && html`<button onClick=${() => run("run", { sql: "COMMIT" })}>Commit</button>`}
             <button onClick=${() => run("run", { sql: "ROLLBACK" })}>Roll back</button>`}
-          ${!isStrict && !inTransaction && html`<${TimeTravel} account=${account} asOf=${asOf} onChange=${travel} />`}
+          ${!isStrict(account) && !inTransaction && html`
+            <${TimeTravel} account=${account} asOf=${asOf} onChange=${travel} />`}
         </div>
         <div class="editor" ref=${host}></div>
         <section class="results" aria-label="Result" aria-busy=${isRunning}>

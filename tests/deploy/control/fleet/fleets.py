@@ -140,8 +140,9 @@ class Fleet:
 
     def status(self) -> FleetStatus:
         while True:
-            with contextlib.suppress(Unavailable):  # the handshake times out on a busy machine
-                return ask(self.data(min(self.services)), STATUS, True)
+            # The handshake times out on a busy machine, and Playwright may occupy this thread's event loop.
+            with contextlib.suppress(Unavailable), ThreadPoolExecutor(1) as thread:
+                return thread.submit(ask, self.data(min(self.services)), STATUS, True).result()
             time.sleep(0.2)
 
     def settle(self) -> None:

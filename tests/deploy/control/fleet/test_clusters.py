@@ -22,6 +22,8 @@ import pytest
 from click.testing import CliRunner
 
 from deploy.control.fleet.identity import read_host
+from deploy.control.service import audit
+from deploy.control.service.client import ServiceError
 from deploy.tools.cli.main import main
 from journal.channel import Endpoint
 from journal.configuration import Peer
@@ -38,6 +40,41 @@ INVALID = "ValidationException"
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     with Fleet(tmp_path_factory.mktemp("fleet"), EAST, OHIO, WEST, idle_seconds=0.3) as started:
         yield started
+
+
+def test_the_console_shows_an_account_only_its_clusters_and_wakes_none(fleet: Fleet) -> None:
+    host, account = fleet.services[2], "555555555555"
+    tenant = host.new_key(account=account)
+    viewer = host.new_key(account=account, actions=["dsql:ListClusters", "dsql:GetCluster"])
+    [cluster, _] = host.call("CreateNamedCluster", tenant, name="seen", regions=[EAST, OHIO])["regions"]
+    named = {"identifier": cluster["identifier"]}
+    own, operators = host.call("GetOverview", tenant), host.call("GetOverview")
+    assert [(each["name"], len(each["members"])) for each in own["clusters"]] == [("seen", 3)]
+    assert [fleet.name(0) in str(each) for each in (own, operators)] == [False, True]
+    assert fleet.name(0) not in str(host.call("GetOverview", host.new_key(actions=viewer.actions)))
+    assert cluster["identifier"] not in str(operators)
+    for key, message in ((host.key, "does not exist"), (viewer, "DbConnectAdmin")):
+        with pytest.raises(ServiceError, match=message):
+            host.call("GetClusterStatus", key, **named)
+    with pytest.raises(ServiceError, match="ListClusters"):
+        host.call("GetOverview", host.new_key(actions=["dsql:GetFleet"]))
+
+    def is_asleep() -> bool:
+        report, [listed] = host.call("GetClusterStatus", tenant, **named), host.call("GetOverview", tenant)["clusters"]
+        return not any(report.values()) and {each["state"] for each in listed["members"]} == {"asleep"}
+
+    began = time.monotonic()
+    until(is_asleep)
+    assert not any(fleet.root.glob(f"*/*/clusters/{cluster['identifier']}/data"))
+    with psycopg.connect(host.call("GetClusterUrl", tenant, name="seen")["url"]) as connection:
+        connection.execute("SELECT 1")  # the open transaction keeps the cluster awake
+        until(lambda: (host.call("GetClusterStatus", tenant, **named)["status"] or {}).get("region") == EAST)
+        connection.commit()
+        until(is_asleep)  # the node pauses for its idle session
+    lines = (host.directory / audit.FILE_NAME).read_text().splitlines()
+    count = sum("GetClusterStatus" in line and tenant.id in line for line in lines)
+    assert 1 <= count <= 2 + (time.monotonic() - began) // 60
+    host.call("DeleteNamedCluster", tenant, name="seen", force="true")
 
 
 def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:

@@ -17,6 +17,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from deploy.control.service.client import ServiceClient
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 from loadtest.target import foreign_environment
@@ -67,6 +68,11 @@ class Service:
             config=Config(retries={"total_max_attempts": 1}, parameter_validation=parameter_validation, proxies={}),
             **{"endpoint_url": self.addresses.api_url, "region_name": self.addresses.region, **options},
         )
+
+    def call(self, operation: str, key: AccessKey | None = None, **members: object) -> dict[str, Any]:
+        """Call an operation that AWS's client lacks."""
+        key = key or self.key
+        return ServiceClient(self.addresses, key.id, key.secret).call(operation, **members)
 
     def connect(
         self, cluster: dict[str, Any], token: str = "", database: str = "postgres"

@@ -1,0 +1,188 @@
+"""The fleet as this host sees it, for the console. It needs no quorum, and sends nothing unless a console is open."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import time
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from deploy.control.fleet.links import Body, Links, Result, Unavailable
+from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.state import Host, Node, Placement, State
+from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore
+from deploy.control.service.maintenance import Backup, Maintenance
+from deploy.control.service.monitor import NODE_SECONDS_MAX, Monitor, NodeReport
+from deploy.control.service.operations import Response
+from deploy.control.service.supervisor import Supervisor
+from journal.channel import Kind
+
+SURVEY_SECONDS = 1.5
+"""How long all consoles share the hosts' reports."""
+PING_SECONDS_MAX = 1.0
+
+
+class HostReport(msgspec.Struct):
+    """A host's round trips to the regions that answer, and the backups that it is in charge of."""
+
+    console_url: str
+    round_trips_ms: dict[str, float]
+    backups: dict[str, Backup]
+    problems: list[str]
+
+
+_ECHO = Kind[bool, bool]("echo")
+_HOST_REPORT = Kind[bool, HostReport]("host report")
+_NODE_REPORT = Kind[str, NodeReport]("node report")
+
+
+class FleetMonitor(Monitor):
+    """Observes the clusters on all hosts.
+
+    Args:
+        own_problems, fleet_problems: Return the sentences of `boreal status` about this host's files, and the fleet.
+    """
+
+    def __init__(
+        self,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        maintenance: Maintenance,
+        state: State,
+        links: Links,
+        loads: Loads,
+        console_url: str,
+        own_problems: Callable[[], Awaitable[list[str]]],
+        fleet_problems: Callable[[], list[str]],
+    ) -> None:
+        super().__init__(store, supervisor, maintenance)
+        self._state = state
+        self._links = links
+        self._loads = loads
+        self._console_url = console_url
+        self._own_problems = own_problems
+        self._fleet_problems = fleet_problems
+        self._reports: dict[str, HostReport] = {}
+        self._surveying, self._surveyed_at = asyncio.Lock(), 0.0
+        links.serve(_ECHO, lambda body: asyncio.sleep(0, body))
+        links.serve(_HOST_REPORT, self._host_report)
+        links.serve(_NODE_REPORT, self.node_report)
+
+    async def overview(self, listing: Response, *, is_operator: bool) -> Response:
+        """Add the regions, and each cluster's members and backup. Only an operator gets hosts and their problems."""
+        async with self._surveying:
+            if time.monotonic() > self._surveyed_at + SURVEY_SECONDS:
+                hosts = list(self._links.present)
+                reports = await asyncio.gather(*(self._ask(each, _HOST_REPORT, True) for each in hosts))
+                self._reports = {host: report for host, report in zip(hosts, reports, strict=True) if report}
+                self._surveyed_at = time.monotonic()
+        clusters = [each | self._cluster(each["identifier"], is_operator) for each in listing["clusters"]]
+        fleet = {
+            "regions": [self._region(each, is_operator) for each in listing["regions"]],
+            "hasQuorum": self._health(self._state.placements[SYSTEM]) != "unavailable",
+            "problems": self._problems(clusters) if is_operator else [],
+        }
+        return listing | {"clusters": clusters, "fleet": fleet}
+
+    async def cluster_report(self, peers: list[Cluster]) -> NodeReport:
+        """Return the report of a member of the first of these peer clusters that has a working one."""
+        if placement := self._state.placements.get(peers[0].placement):
+            nodes = [node for each in peers for node in placement.voters if node.identifier == each.identifier]
+            if node := next((each for each in nodes if self._links.can_run(each.host, placement)), None):
+                report = await self._ask(node.host, _NODE_REPORT, node.identifier, NODE_SECONDS_MAX + PING_SECONDS_MAX)
+                return report or NodeReport(problem=f"its host in {node.slot.region} does not respond")
+        return NodeReport(problem="no member that has its tables is available")
+
+    async def _ask(
+        self, host: str, kind: Kind[Body, Result], body: Body, seconds_max: float = 2 * PING_SECONDS_MAX
+    ) -> Result | None:
+        """Send a request, and return None if the host does not answer in time. The console shows that."""
+        with contextlib.suppress(Unavailable, TimeoutError):
+            async with asyncio.timeout(seconds_max):
+                return await self._links.call(host, kind, body)
+        return None
+
+    async def _host_report(self, _: bool) -> HostReport:
+        report = HostReport(self._console_url, {}, self._maintenance.backups, await self._own_problems())
+
+        async def ping(region: str, host: str) -> None:
+            began = time.monotonic()
+            if await self._ask(host, _ECHO, True, PING_SECONDS_MAX):
+                report.round_trips_ms[region] = round(1000 * (time.monotonic() - began), 1)
+
+        hosts = {host.region: name for name, host in self._state.hosts.items() if self._links.is_up(name)}
+        await asyncio.gather(*map(ping, hosts, hosts.values()))
+        return report
+
+    def _problems(self, clusters: list[Response]) -> list[str]:
+        """Return the fleet's problems with the names of these clusters, and without the IDs of any others."""
+        names = {
+            peer["identifier"]: each["name"] or peer["identifier"] for each in clusters for peer in each["regions"]
+        }
+        problems = self._fleet_problems() + [each for report in self._reports.values() for each in report.problems]
+        return [re.sub(r"\b[a-z0-9]{26}\b", lambda found: names.get(found[0], "(hidden)"), each) for each in problems]
+
+    def _region(self, region: str, is_operator: bool) -> Response:
+        hosts = sorted((each for each in self._state.hosts.values() if each.region == region), key=lambda it: it.zone)
+        up = [each.name for each in hosts if self._links.is_up(each.name)]
+        reports = [self._reports[each] for each in up if each in self._reports]
+        return {
+            "name": region,
+            "state": "unreachable" if not up else "degraded" if len(reports) < len(hosts) else "up",
+            "consoleUrl": reports[0].console_url if reports else "",
+            "roundTripsMs": reports[0].round_trips_ms if reports else {},
+            "hosts": list(map(self._host, hosts)) if is_operator else [],
+        }
+
+    def _host(self, host: Host) -> Response:
+        presence, node_count = self._links.present.get(host.name), self._state.node_counts[host.name]
+        conditions = {
+            "unreachable": presence is None,
+            "stopping": not self._links.is_up(host.name),
+            "slow": host.name not in self._reports,
+            "draining": host.is_draining,
+            "full": node_count >= host.nodes_max or (presence is not None and not presence.has_space),
+        }
+        state = next(filter(conditions.get, conditions), "up")
+        return {"name": host.name, "zone": host.zone, "state": state, "nodeCount": node_count}
+
+    def _cluster(self, key: str, is_operator: bool) -> Response:
+        if (placement := self._state.placements.get(key)) is None:  # it is waiting for its peers
+            return {}
+        members = [
+            {
+                "name": node.name,
+                "region": node.slot.region,
+                "host": node.host if is_operator else "",
+                "role": "standby" if node.is_standby else node.slot.role,
+                "state": self._node_state(node, placement),
+                "connections": self._loads.of(node).client_count,
+                "busy": self._loads.of(node).busy,
+            }
+            for node in placement.all_nodes
+        ]
+        backups = [report.backups[key] for report in self._reports.values() if key in report.backups]
+        return {"members": members, "health": self._health(placement), "backup": max(backups, default=None)}
+
+    def _node_state(self, node: Node, placement: Placement) -> str:
+        if not self._links.is_up(node.host):
+            return "unreachable"
+        conditions = {
+            "without its key": placement.key in self._links.present[node.host].locked,
+            "failing": not self._links.can_run(node.host, placement),
+            node.state: node.state != "member",
+            "asleep": not any(placement.key in each.demanded for each in self._links.present.values()),
+            "not ready": node.slot.role in ("full", "gateway") and not self._loads.of(node).is_ready,
+        }
+        return next(filter(conditions.get, conditions), "up")
+
+    def _health(self, placement: Placement) -> str:
+        voters = [node for node in placement.nodes if node.state != "joining" and not node.is_standby]
+        count = sum(
+            self._links.can_run(node.host, placement) and placement.key not in self._links.present[node.host].locked
+            for node in voters
+        )
+        return "unavailable" if 2 * count <= len(voters) else "degraded" if count < len(placement.slots) else "healthy"

@@ -1,0 +1,75 @@
+"""What the console polls on the API port. Nothing here wakes a cluster, or keeps one awake.
+
+The caller has checked the privileges (`named_clusters`). A fleet adds its other hosts (`deploy.control.fleet.monitor`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import msgspec
+
+from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
+from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.operations import Response
+from deploy.control.service.supervisor import Supervisor
+from deploy.server.admin.api import ControlError, fetch_node_state
+from deploy.server.monitoring.metric_history import Point
+from deploy.server.monitoring.status import NodeStatus
+
+NODE_SECONDS_MAX = 3.0
+NODE_BYTES_MAX = 2 << 20
+THREADS_MAX = 4
+
+
+class NodeReport(msgspec.Struct):
+    """A node's status and the points of its charts. Without a status or a `problem`, the node is asleep."""
+
+    status: NodeStatus | None = None
+    history: list[Point] = []
+    problem: str = ""
+
+
+class Monitor:
+    """Observes the clusters on this host."""
+
+    def __init__(self, store: ClusterStore, supervisor: Supervisor, maintenance: Maintenance) -> None:
+        self._maintenance = maintenance
+        self._store = store
+        self._supervisor = supervisor
+        self._threads = ThreadPoolExecutor(THREADS_MAX)  # a silent node must not block the threads that save
+        self._fetches: dict[str, asyncio.Future[NodeReport]] = {}
+
+    async def overview(self, listing: Response, *, is_operator: bool) -> Response:
+        """Add to a response of ListNamedClusters what the console shows besides."""
+        backups = self._maintenance.backups
+        clusters = [each | {"backup": backups.get(each["identifier"])} for each in listing["clusters"]]
+        return listing | {"clusters": clusters}
+
+    async def cluster_report(self, peers: list[Cluster]) -> NodeReport:
+        """Return the report of the first of these peer clusters that has a working node."""
+        return await self.node_report(peers[0].identifier)
+
+    async def node_report(self, identifier: str) -> NodeReport:
+        """Return the report of a node on this host. Concurrent calls share one request."""
+        if identifier in self._supervisor.failing:
+            return NodeReport(problem="its node keeps failing")
+        if not self._supervisor.is_running(identifier):
+            return NodeReport()
+        if identifier not in self._fetches:
+            data = self._store.directory(identifier) / DATA_NAME
+            fetch = self._fetches[identifier] = asyncio.wrap_future(self._threads.submit(_fetch, data))
+            fetch.add_done_callback(lambda _: self._fetches.pop(identifier))
+        done, _ = await asyncio.wait([self._fetches[identifier]], timeout=NODE_SECONDS_MAX)
+        return done.pop().result() if done else NodeReport(problem="its node does not respond")
+
+
+def _fetch(data: Path) -> NodeReport:
+    try:
+        return msgspec.json.decode(fetch_node_state(data)[:NODE_BYTES_MAX], type=NodeReport)
+    except (ControlError, OSError):  # their messages name the host's directories
+        return NodeReport(problem="its node is starting or stopping")
+    except (ValueError, RecursionError):  # a tenant may have taken over the process
+        return NodeReport(problem="its node's status is invalid or too large")
