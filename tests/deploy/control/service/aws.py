@@ -21,6 +21,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 from click.testing import CliRunner
 
+from deploy.control.service.client import ServiceClient
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses
 from deploy.tools.cli.main import main
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
@@ -72,6 +73,11 @@ class Service:
             config=Config(retries={"total_max_attempts": 1}, parameter_validation=parameter_validation, proxies={}),
             **{"endpoint_url": self.addresses.api_url, "region_name": self.addresses.region, **options},
         )
+
+    def call(self, operation: str, key: AccessKey | None = None, **members: object) -> dict[str, Any]:
+        """Call an operation that AWS's client lacks."""
+        key = key or self.key
+        return ServiceClient(self.addresses, key.id, key.secret).call(operation, **members)
 
     def connect(
         self, cluster: dict[str, Any], token: str = "", database: str = "postgres"
