@@ -159,11 +159,14 @@ def key_from_environment() -> tuple[str, str]:
 
 
 def _default_directory() -> Path:
-    ca_file = Path(os.environ.get("DSQL_PGSSLROOTCERT") or os.environ.get("PGSSLROOTCERT", ""))
-    if ca_file.match("tls/ca.pem") and (ca_file.parents[1] / "dsql.env").exists():
-        return ca_file.parents[1]
+    files = {Path(os.environ.get(name, "")) for name in ("DSQL_PGSSLROOTCERT", "PGSSLROOTCERT")}
+    sourced = [
+        each.parents[1] for each in files if each.match("tls/ca.pem") and (each.parents[1] / "dsql.env").exists()
+    ]
+    if len(sourced) == 1:
+        return sourced[0]
     node, service = Path("boreal-data"), Path("boreal-service")
-    if node.is_dir() if service.is_dir() else os.environ.get("AWS_ENDPOINT_URL_DSQL"):
+    if sourced or (node.is_dir() if service.is_dir() else os.environ.get("AWS_ENDPOINT_URL_DSQL")):
         raise CommandError("it is not clear which node or service is meant", "Name its directory with --data.")
     return service if service.is_dir() else node
 

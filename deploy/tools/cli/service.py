@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 import click
 
 from deploy.tools.cli.backup import key_option, open_backup, progress_bars, restore_point_option
+from deploy.tools.cli.discovery import fleet_client
 from deploy.tools.cli.errors import CommandError, errors_as_json
 from deploy.tools.cli.options import directory_option, json_option, option
 from deploy.tools.cli.sql import run_statements
@@ -87,9 +88,7 @@ def _lines(response: Response, prefix: str = "") -> Iterator[str]:
 
 
 def _find_client(data: Path | None, region: str | None, name: str) -> tuple[ServiceClient, str]:
-    from deploy.control.service.client import ServiceClient
-
-    client = ServiceClient.find(data)
+    client = fleet_client(data)
     return client.locate(name, region) if name else (client.in_region(region), name)
 
 
@@ -444,7 +443,7 @@ def run(command: tuple[str, ...], data: Path | None, region: str | None) -> None
     It gets the access key, the local CA, and variables that take the place of DNS for libpq, Python and Node.js. All
     its libpq connections go to the service.
     """
-    os.execvpe(command[0], command, os.environ | _find_client(data, region, "")[0].variables())
+    os.execvpe(command[0], command, os.environ | fleet_client(data).in_region(region).variables())
 
 
 # ── boreal cluster ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -460,7 +459,7 @@ def _named(name: str, show: Callable[[Response], None]) -> Callable[[Callable[..
         @functools.wraps(function)
         def command(data: Path | None, as_json: bool, **parameters: object) -> None:
             with errors_as_json(as_json, {}):
-                response = function(_find_client(data, None, "")[0], **parameters)
+                response = function(fleet_client(data), **parameters)
             click.echo(json.dumps(response)) if as_json else show(response)
 
         return command
