@@ -41,6 +41,7 @@ _HINTS_BY_PHRASE = {
     "bypassPolicyLockoutSafetyCheck": "Correct the policy, or add --allow-lockout.",
     "a single-region cluster needs": "Use `boreal cluster create NAME --multi-region`.",
     "needs hosts in three regions": "`boreal serve --regions us-east-1,us-east-2,us-west-2` starts such a fleet.",
+    "A name has": "For example: `boreal cluster create my-shop`.",
     "choose from": "Repeat the command with one of these regions.",
     "already exists": "Choose another name, or print its URL with `boreal cluster url NAME`.",
     "cannot be shown": "It is still valid. `boreal cluster url NAME --new-password` replaces it.",

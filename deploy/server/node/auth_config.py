@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
@@ -61,7 +61,7 @@ class CatalogRoles:
         member, group = catalog.role(role), catalog.role(other)
         return member is not None and group is not None and group.oid in roles_of(catalog, member.oid)
 
-    def iam_principals(self, role: str) -> Sequence[str]:
+    def iam_principals(self, role: str) -> Collection[str]:
         """Return the ARNs of the principals that AWS IAM GRANT has mapped to the role."""
         found = self._view.catalogs.first.role(role)
         return found.iam_principals if found is not None else ()

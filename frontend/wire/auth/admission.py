@@ -19,7 +19,7 @@ from __future__ import annotations
 import logging
 import os
 import pwd
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import NamedTuple, Protocol
@@ -53,7 +53,7 @@ class Roles(Protocol):
     def is_member(self, role: str, other: str) -> bool:
         """Check whether `role` is `other` or a member of it."""
 
-    def iam_principals(self, role: str) -> Sequence[str]:
+    def iam_principals(self, role: str) -> Collection[str]:
         """Return the ARNs of the principals that AWS IAM GRANT has mapped to the role."""
 
     def tokens_revoked_until(self, role: str, database: str) -> float:
@@ -75,7 +75,7 @@ class NoRoles:
     def is_member(self, role: str, other: str) -> bool:
         return role == other
 
-    def iam_principals(self, role: str) -> Sequence[str]:
+    def iam_principals(self, role: str) -> Collection[str]:
         return ()
 
     def tokens_revoked_until(self, role: str, database: str) -> float:
