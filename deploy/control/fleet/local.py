@@ -229,6 +229,7 @@ def _launch(
         os.setsid()  # Ctrl-C is for the launcher
         for each in signals:
             signal.signal(each, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, signals)
         fleet_of = partial(FleetHost, host_count=len(hosts) if announces else 0)
         try:
             send = sender.send if announces else lambda _: None
@@ -241,7 +242,9 @@ def _launch(
         for name in (ADDRESSES_NAME, _REVIVE_NAME):
             (host.directory / name).unlink(missing_ok=True)
         child = context.Process(target=run, args=(host, announces))
+        signal.pthread_sigmask(signal.SIG_BLOCK, signals)  # the child would lose one while it has these handlers
         child.start()
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, signals)
         return child
 
     received: list[int] = []
@@ -307,8 +310,8 @@ def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) 
             host,
             data_directory=str(directory),
             faults_file=str(directory / FAULTS_NAME),
-            pg_port=host.pg_port or kept.pg_port or free.pop(),
-            api_port=host.api_port or kept.api_port or free.pop(),
+            pg_port=host.pg_port or (kept.pg_port if kept.pg_port in _PORTS else free.pop()),
+            api_port=host.api_port or (kept.api_port if kept.api_port in _PORTS else free.pop()),
             fleet_port=read_host(directory).port if (directory / HOST_FILE_NAME).exists() else free.pop(),
         )
         hosts.append(host)

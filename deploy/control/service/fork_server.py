@@ -198,6 +198,7 @@ def main(service: int) -> None:
 
 def _run_forked(orders: Channel) -> NoReturn:
     os.setsid()  # Ctrl-C is for the service, which ends its clusters in order
+    logging.root.handlers.clear()  # each cluster sets up a handler that names it
     _fork_clusters(orders)
     os._exit(0)
 

@@ -32,6 +32,7 @@ def hosts() -> None:
 
     The hosts are described in one inventory file (see docs/guides/fleet.md).
     """
+    require_linux("`boreal hosts`")
 
 
 def _connect(file: Path, package: Path | None = None) -> Rollout:
