@@ -269,7 +269,7 @@ def _launch(
         for child in children:
             child.terminate()
         for child in children:
-            child.join(WAIT_SECONDS_MAX)
+            child.join(WAIT_SECONDS_MAX if is_ready else 0)  # a node that is starting would wait for its peers
             child.kill()
 
 
