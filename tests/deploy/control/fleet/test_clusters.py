@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import signal
 import socket
 import ssl
@@ -14,6 +15,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from http.client import HTTPConnection
 from typing import Any
 
@@ -22,12 +24,14 @@ import pytest
 from click.testing import CliRunner
 
 from deploy.control.fleet.identity import read_host
+from deploy.control.service import audit
+from deploy.control.service.client import ServiceError
 from deploy.tools.cli.main import main
 from journal.channel import Endpoint
 from journal.configuration import Peer
 from journal.runtime.host import real_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
-from tests.deploy.control.service.aws import QUICKLY, refused
+from tests.deploy.control.service.aws import QUICKLY, cluster_command, denying, fetch, refused
 from tests.wan import SMALL_WAN
 
 pytestmark = [pytest.mark.xdist_group("fleet"), pytest.mark.timeout(600)]
@@ -38,6 +42,41 @@ INVALID = "ValidationException"
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     with Fleet(tmp_path_factory.mktemp("fleet"), EAST, OHIO, WEST, idle_seconds=0.3) as started:
         yield started
+
+
+def test_the_console_shows_an_account_only_its_clusters_and_wakes_none(fleet: Fleet) -> None:
+    host, account = fleet.services[2], "555555555555"
+    tenant = host.new_key(account=account)
+    viewer = host.new_key(account=account, actions=["dsql:ListClusters", "dsql:GetCluster"])
+    [cluster, _] = host.call("CreateNamedCluster", tenant, name="seen", regions=[EAST, OHIO])["regions"]
+    named = {"identifier": cluster["identifier"]}
+    own, operators = host.call("GetOverview", tenant), host.call("GetOverview")
+    assert [(each["name"], len(each["members"])) for each in own["clusters"]] == [("seen", 3)]
+    assert [fleet.name(0) in str(each) for each in (own, operators)] == [False, True]
+    assert fleet.name(0) not in str(host.call("GetOverview", host.new_key(actions=viewer.actions)))
+    assert cluster["identifier"] not in str(operators)
+    for key, message in ((host.key, "does not exist"), (viewer, "DbConnectAdmin")):
+        with pytest.raises(ServiceError, match=message):
+            host.call("GetClusterStatus", key, **named)
+    with pytest.raises(ServiceError, match="ListClusters"):
+        host.call("GetOverview", host.new_key(actions=["dsql:GetFleet"]))
+
+    def is_asleep() -> bool:
+        report, [listed] = host.call("GetClusterStatus", tenant, **named), host.call("GetOverview", tenant)["clusters"]
+        return not any(report.values()) and {each["state"] for each in listed["members"]} == {"asleep"}
+
+    began = time.monotonic()
+    until(is_asleep)
+    assert not any(fleet.root.glob(f"*/*/clusters/{cluster['identifier']}/data"))
+    with psycopg.connect(host.call("GetClusterUrl", tenant, name="seen")["url"]) as connection:
+        connection.execute("SELECT 1")  # the open transaction keeps the cluster awake
+        until(lambda: (host.call("GetClusterStatus", tenant, **named)["status"] or {}).get("region") == EAST)
+        connection.commit()
+        until(is_asleep)  # the node pauses for its idle session
+    lines = (host.directory / audit.FILE_NAME).read_text().splitlines()
+    count = sum("GetClusterStatus" in line and tenant.id in line for line in lines)
+    assert 1 <= count <= 2 + (time.monotonic() - began) // 60
+    host.call("DeleteNamedCluster", tenant, name="seen", force="true")
 
 
 def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:
@@ -127,11 +166,62 @@ def test_the_command_line_reaches_every_region(fleet: Fleet) -> None:
     _, second = fleet.pair()
     name = second["identifier"]
     fleet.run(1, second, "CREATE TABLE t AS SELECT 7")
-    assert "--region" in run("get-cluster", name, status=1)
+    assert second["endpoint"] in run("get-cluster", name)
     assert name in run("list-clusters", "--region", OHIO)
     assert second["endpoint"] in run("get-cluster", second["arn"], "--region", EAST)
     assert run("sql", second["endpoint"], "--plain", "-c", "TABLE t") == "7\n"
     assert "boreal status ID" in boreal("sql", "--data", fleet.data(0) / "clusters" / name / "data", status=1)
+
+
+def test_a_named_cluster_is_created_branched_and_deleted(fleet: Fleet) -> None:
+    run, before = partial(cluster_command, fleet.data(0)), len(fleet.client().list_clusters()["clusters"])
+    for *words, advice in [
+        ("--multi-region",),
+        ("--regions", f"{EAST},mars", f"choose from {EAST}"),
+        ("--regions", f"{EAST},{OHIO}", "--witness", OHIO, "different regions"),
+    ]:
+        assert advice in run("create", "shop", *words, status=1)
+    assert len(fleet.client().list_clusters()["clusters"]) == before
+    url = run("create", "shop", "--multi-region")
+    assert re.search(f"shop +{EAST}, {OHIO} +{WEST} +asleep", run("list"))
+    fetch(url, "CREATE TABLE t AS SELECT 7")
+    in_ohio = run("url", "shop", "--region", OHIO)
+    assert fetch(in_ohio, "SELECT *, inet_server_port() FROM t") == [(7, fleet.services[1].addresses.pg_port)]
+    assert fetch(run("branch", "shop", "trial"), "TABLE t") == [(7,)]
+    assert fetch(run("url", "shop", "--new-password", "--region", OHIO), "TABLE t") == [(7,)]
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        fetch(in_ohio, "SELECT")
+
+    peer = {"identifier": json.loads(run("show", "shop", "--json"))["regions"][1]["identifier"]}
+    for action, *words in [
+        ("DbConnectAdmin", "url", "shop"),
+        ("CreateClusterFromSource", "branch", "shop", "other"),
+        ("DeleteCluster", "delete", "shop", "--force"),
+        ("UpdateCluster", "delete", "shop", "--force"),
+    ]:
+        fleet.client(OHIO).put_cluster_policy(**peer, policy=denying(action))
+        assert f"not authorized to perform: dsql:{action}" in run(*words, status=1)
+    fleet.client(OHIO).delete_cluster_policy(**peer)
+    run("delete", "trial")
+    run("delete", "shop", "--force")
+    assert len(fleet.client().list_clusters()["clusters"]) == before
+    refused("ResourceNotFoundException", "does not exist", fleet.client(OHIO).get_cluster, **peer)
+
+
+def test_peers_accept_each_others_tokens_under_both_policies(fleet: Fleet) -> None:
+    (first, second), (unrelated, _) = fleet.pair(), fleet.pair()
+    token, foreign = (
+        fleet.client().generate_db_connect_admin_auth_token(each["endpoint"]) for each in (first, unrelated)
+    )
+    fleet.run(1, second, "SELECT")
+    fleet.services[1].connect(second, token).close()
+    with pytest.raises(psycopg.OperationalError, match="access denied"):
+        fleet.services[1].connect(second, foreign)
+    for region, each in ((EAST, first), (OHIO, second)):
+        fleet.client(region).put_cluster_policy(identifier=each["identifier"], policy=denying("DbConnectAdmin"))
+        with pytest.raises(psycopg.OperationalError, match="not authorized"):
+            fleet.services[1].connect(second, token)
+        fleet.client(region).delete_cluster_policy(identifier=each["identifier"])
 
 
 def test_http_is_relayed(fleet: Fleet) -> None:
