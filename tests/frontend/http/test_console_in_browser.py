@@ -583,6 +583,12 @@ PARTS = """
         bin int REFERENCES depot.bin, twice int GENERATED ALWAYS AS (bin * 2) STORED, is_new bool DEFAULT true,
         PRIMARY KEY (id, code), CHECK (code <> ''));
     CREATE INDEX by_bin ON depot."Part;" (bin) WHERE is_new"""
+OTHER_KINDS = """
+    CREATE EXTENSION citext; CREATE TYPE depot.size AS ENUM ('s');
+    CREATE TABLE depot.stock (tag char(3), name citext, size depot.size, at timestamptz, weight real, list int[],
+        PRIMARY KEY (tag, name, size, at, weight)) PARTITION BY LIST (tag);
+    CREATE TABLE depot.rest PARTITION OF depot.stock DEFAULT; CREATE VIEW depot.recent AS TABLE depot.stock;
+    INSERT INTO depot.stock VALUES ('x', 'Ab', 's', now(), 0.1, '{1,NULL}')"""
 
 
 def test_the_page_of_a_table(server: Server, console: Console) -> None:
@@ -636,7 +642,18 @@ def test_the_page_of_a_table(server: Server, console: Console) -> None:
     console.shows("[42]")
     console.click("Delete")
     assert save("Delete the row") is None
-    execute(server, "DROP SCHEMA depot CASCADE")
+
+    execute(server, OTHER_KINDS)
+    console.click("Reload the tables")
+    for name, text in {"recent": "CREATE VIEW", "rest": "ATTACH PARTITION", "stock": "PARTITION BY LIST (tag)"}.items():
+        console.click(name)
+        console.shows(text)
+        expect(console.find("cell", "Ab")).to_be_visible()
+        expect(console.find("button", "Edit")).to_have_count(int(name != "recent"))
+    console.click("Delete")
+    save("Delete the row")
+    assert execute(server, "SELECT count(*) FROM depot.stock") == 0
+    execute(server, "DROP SCHEMA depot CASCADE; DROP EXTENSION citext")
 
 
 def test_a_table_offers_only_what_the_role_may_do(server: Server, console: Console) -> None:
@@ -819,6 +836,7 @@ def test_a_fleet_loses_a_host_a_region_and_its_quorum(tmp_path: Path, open_conso
         wan="12ms,60ms,50ms",
         backup_target=str(tmp_path / "backups"),
         backup_seconds=100,
+        idle_seconds=3600,
     )
     for number, zone in enumerate((f"{EAST}a", f"{OHIO}a", f"{WEST}a", f"{EAST}b")):
         fleet.config(number).write_text(f'{fleet.config(number).read_text()}availability_zone = "{zone}"')
@@ -831,7 +849,7 @@ def test_a_fleet_loses_a_host_a_region_and_its_quorum(tmp_path: Path, open_conso
         shop = console.page.get_by_role("row").filter(has=console.find("link", "shop"))
         with psycopg.connect(url) as connection:
             connection.execute("CREATE TABLE t (n int)")
-        expect(shop).to_contain_text(re.compile(f"active{EAST}.*standby.*{OHIO}voter{WEST}witness.* ago"))
+        expect(shop).to_contain_text(re.compile(f"active{EAST}.*standby.*{OHIO}replica{WEST}witness.* ago"))
         console.shows("Healthy.")
         round_trip = console.find("group", f"Region {EAST}").get_by_role("definition").last
         expect(round_trip).to_have_text(re.compile(r"^([6-9]\d|\d{3})[.\d]* ms"))
@@ -867,7 +885,7 @@ def test_a_fleet_loses_a_host_a_region_and_its_quorum(tmp_path: Path, open_conso
         foreign = fleet.services[0].call("CreateNamedCluster", tenant, name="foreign", regions=[OHIO, WEST])
         fleet.power_off(3)
         expect(console.find("group", f"Host {EAST}b")).to_contain_text("unreachable")
-        expect(shop).to_contain_text("standby unreachable")
+        expect(shop).to_contain_text("standby down")
         console.shows(f"Some hosts in {EAST} do not respond")
         console.inspect("fleet-host-down")
         onward = console.find("link", f"Continue in {OHIO}")
@@ -878,7 +896,7 @@ def test_a_fleet_loses_a_host_a_region_and_its_quorum(tmp_path: Path, open_conso
 
         console = open_fleet(fleet, 1, open_console)
         console.shows(f"Region {EAST} is unreachable")
-        console.shows("One more failure can stop ledger, shop")
+        console.shows("not after one more failure: ledger, shop")
         assert foreign["identifier"] not in str(fleet.services[1].call("GetOverview"))
         console.inspect("fleet-region-down")
         console.find("link", "shop").click()

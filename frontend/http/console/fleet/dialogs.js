@@ -65,7 +65,7 @@ export function Create({ account, cluster, overview, show, onChanged, onClose })
         </div>
         <p class="muted">
           The cluster survives the loss of any one ${regionCount > 1 ? "region" : "zone"}.
-          ${regionCount === 2 && " The witness stores only the journal, and takes no clients."}
+          ${regionCount === 2 && " The witness stores only the journal."}
         </p>`}
       <label><input type="checkbox" name="isProtected" defaultChecked /> Protect the cluster from deletion</label>
     <//>`;

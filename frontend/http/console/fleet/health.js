@@ -1,6 +1,6 @@
 // The states of regions, hosts and clusters, and the problems that follow from them (deploy/control/fleet/monitor.py).
 
-import { Badge, Card, Facts, Notice, withCode } from "../components.js";
+import { Badge, Facts, Notice, withCode } from "../components.js";
 import { count, duration, sentence } from "../format.js";
 import { html } from "../vendor/preact.js";
 
@@ -36,7 +36,7 @@ export function Problems({ clusters, fleet, isPaged }) {
   ].filter(Boolean);
   const warning = [
     about(regionsIn("degraded"), (names) => `Some hosts in ${names} do not respond.`),
-    about(clustersIn("degraded"), (names) => `One more failure can stop ${names}.`),
+    about(clustersIn("degraded"), (names) => `Still available, but not after one more failure: ${names}.`),
     about(clustersIn("not ready"), (names) => `Members of ${names} are starting or catching up.`),
     about(clusters.filter(({ backup }) => backup?.hasFailed), (names) => `The last backup of ${names} has failed.`),
     ...(fleet?.problems ?? []).map((text) => withCode(sentence(text).replace(/\.?$/, "."))),
@@ -55,8 +55,8 @@ export function Problems({ clusters, fleet, isPaged }) {
 export function Regions({ regions }) {
   const host = ({ name, zone, state, nodeCount }) => html`
     <div class="member ${state === "unreachable" ? "down" : ""}" role="group" aria-label="Host ${zone}" key=${name}>
-      <header>${zone}<${State} of=${state} /></header>
-      <p class="muted">${name}, ${count(nodeCount, "node")}</p>
+      ${zone}<span class="muted caption" title=${name}>${count(nodeCount, "node")}, ${name}</span>
+      <${State} of=${state} />
     </div>`;
   const region = ({ name, state, hosts, roundTripsMs }) => html`
     <div class="region ${state === "unreachable" ? "lost" : ""}" role="group" aria-label="Region ${name}" key=${name}>
@@ -66,5 +66,5 @@ export function Regions({ regions }) {
       )} />
       ${hosts.map(host)}
     </div>`;
-  return html`<${Card} title="Regions"><div class="regions">${regions.map(region)}</div><//>`;
+  return html`<section class="card regions" aria-label="Regions">${regions.map(region)}</section>`;
 }

@@ -22,6 +22,8 @@ const CHARTS = site.is_witness ? [["Throughput", "transactions per second", WRIT
   ["Conflicts", "per second, on this node", { "Errors 40001": "conflicts", "Lock waits": "lock_waits" }],
 ];
 
+// In a fleet, a node's address begins with the name by which its host finds it.
+const withoutServerName = (text) => text.replace(/\w+-\d+@/, "");
 const hasJournal = ({ kind }) => kind !== "gateway" && kind !== "storage node";
 
 /** Return {status, history, atMs}. A cluster that is asleep has no status. */
@@ -70,7 +72,7 @@ function Health({ status: { problems = [], draining, cluster, member, member_clu
   const all = [
     ...(cluster && !cluster.leader ? ["The cluster has no leader. Writes wait until one is elected."] : []),
     ...(draining ? ["This node is shutting down."] : []),
-    ...problems,
+    ...problems.map(withoutServerName),
     ...lost.map(({ name }) => `Member ${name} cannot be reached from ${member}.`),
   ];
   return html`
@@ -148,7 +150,7 @@ function Member({ node, status, cluster }) {
     ...(cluster ? [
       ["Lag", behind === null ? "–" : `${number(behind)} ${behind === 1 ? "entry" : "entries"}`],
       ["Clock offset", duration(isReporter || node.clock_offset_us === null ? null : node.clock_offset_us / 1000)],
-      ["Address", `${node.host.split("@").at(-1)}:${node.port}`],
+      ["Address", `${withoutServerName(node.host)}:${node.port}`],
     ] : []),
   ];
   return html`

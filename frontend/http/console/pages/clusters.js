@@ -37,7 +37,9 @@ export function ClustersPage({ account, onAccount }) {
     </div>`;
   const tools = html`
     <button onClick=${() => show(Open)}>Open by ID</button>
-    <button class="primary" onClick=${() => show(Create)}>Create cluster</button>`;
+    <button class="primary" disabled=${!polled.data && !polled.error} onClick=${() => show(Create)}>
+      Create cluster
+    </button>`;
   const subtitle = site.is_fleet ? `As a host in ${site.region} sees it.` : `Region ${site.region}.`;
   // A dialog may have opened the next one by the time it closes.
   const close = () => setDialog((current) => (current === dialog ? null : current));
@@ -105,12 +107,12 @@ function membersOf({ members = [] }) {
   const badge = ({ name, host, role, state }) => html`
     <span title="${name}${host && ` on host ${host}`}: ${state}">
       <${Badge} tone=${toneOf(state)}>
-        ${role === "full" ? "voter" : role}${!["up", "asleep"].includes(state) && ` ${state}`}
+        ${role === "full" ? "replica" : role}${{ up: "", asleep: "", unreachable: " down" }[state] ?? ` ${state}`}
       <//>
     </span>`;
   const byRegion = Map.groupBy(members, ({ region }) => region);
   return [...byRegion.keys()].sort().map((region) => html`
-    <div class="placed"><span>${region}</span>${byRegion.get(region).map(badge)}</div>`);
+    <div class="placed"><span>${region}</span><div>${byRegion.get(region).map(badge)}</div></div>`);
 }
 
 const loadOf = ({ isAwake, members = [] }) => (!isAwake ? "–" : html`
