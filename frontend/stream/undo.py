@@ -38,7 +38,7 @@ from frontend.stream.journal_table import SLICE_SECONDS, ReadRecords
 from frontend.transaction.transaction import Transaction
 from frontend.types import oids
 from frontend.types.records import quote_field
-from journal.event import Event, decode_event, decode_event_head
+from journal.event import Event, WriteKind, decode_event, decode_event_head
 from journal.log.event_records import bodies_of
 from journal.proposals.transaction_ids import NODE_BITS
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
@@ -148,7 +148,16 @@ def _restore_statement(view: StorageView, first: Event, rest: Iterable[Event | N
         for snapshot in (first.commit_ts - 1, first.commit_ts)
     ]
     refusal = f"cannot undo transaction {first.txid} because it"
-    if not (tables := emptied_tables(before, after)):
+    tables, written = emptied_tables(before, after), set()
+    remaining = {keys.prefix(table.storage, 0): table for table in after.all_of(Table)}
+    for event in chain([first], rest):
+        yield None
+        for key, _, kind in event.writes if event is not None else ():
+            if (table := remaining.get(key[: keys.PREFIX_LENGTH])) is not None:
+                written.add(table.name)
+                if kind == WriteKind.MOVED:  # In the catalog, a rewrite of changed rows looks like TRUNCATE.
+                    tables.pop(table.oid, None)
+    if not tables:
         message = f"{refusal} contained DDL other than DROP TABLE and TRUNCATE"
         raise SqlError("0A000", message, hint="sys.schema_changes lists the objects that it changed.")
     names = []
@@ -156,14 +165,7 @@ def _restore_statement(view: StorageView, first: Event, rest: Iterable[Event | N
         context.principal.require_owner(table)
         names.append(f"{quote_identifier(before.objects[table.schema].name)}.{quote_identifier(table.name)}")
     statement = f"RESTORE TABLE {', '.join(names)} BEFORE POSITION {first.position};"
-    others = other_changes(before, after, tables)
-    remaining = {keys.prefix(table.storage, 0): table for table in after.all_of(Table)}
-    for event in chain([first], rest):
-        yield None
-        for key, _, _ in event.writes if event is not None else ():
-            if (written := remaining.pop(key[: keys.PREFIX_LENGTH], None)) is not None:
-                others.append(f'write to table "{written.name}"')
-    if others:
+    if others := other_changes(before, after, tables) + [f'write to table "{name}"' for name in sorted(written)]:
         message, hint = f"{refusal} did more than drop or truncate tables", f"To get only them back, run: {statement}"
         raise SqlError("0A000", message, detail="\n".join(others[:KEYS_SHOWN_MAX]), hint=hint)
     return statement

@@ -20,8 +20,10 @@ import shlex
 import shutil
 import sys
 from dataclasses import replace
+from functools import partial
+from itertools import takewhile
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -29,7 +31,7 @@ from deploy.server.admin.api import keep_awake, read_control_file
 from deploy.server.config import Config
 from deploy.server.data_directory import LAUNCHER_NAME, LOCK_NAME, holder
 from deploy.tools.cli.errors import CommandError, running_demos
-from deploy.tools.cli.target import Target, from_parameters, parse_url, variables_for
+from deploy.tools.cli.target import Target, addresses_in, from_parameters, parse_url, variables_for
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -57,7 +59,8 @@ def without_options(*, is_dsql_only: bool = False) -> Target:
     node = local()
     if is_dsql_only or not found:
         return node
-    return replace(from_parameters({}), host=node.host, port=node.port, is_guess=node.is_guess)
+    place = {name: getattr(node, name) for name in ("host", "port", "is_guess", "http_url", "find_places")}
+    return replace(from_parameters({}), **place)
 
 
 def local(node: str | None = None) -> Target:
@@ -137,12 +140,31 @@ def in_fleet(cluster: str, data: Path | None, user: str | None = None) -> Target
         if login["user"].partition(".")[0] == Target.user:
             user, password = Target.user, login["password"]
     user = user or ADMIN_ROLE
-    if user == ADMIN_ROLE or found["profile"] != "postgres":
+    if has_token := user == ADMIN_ROLE or found["profile"] != "postgres":
         password = client.in_region(peer["region"]).token(host, user)
     return Target(
         host, addresses.pg_port, user, "postgres", password, "verify-full", addresses.ca_file, addresses.pg_address,
         others=tuple((host, addresses.pg_address, port) for port in client.other_pg_ports),
+        find_places=partial(_regions, client, found["regions"], has_token),
     )  # fmt: skip
+
+
+def _regions(client: ServiceClient, peers: list[dict[str, Any]], has_token: bool, target: Target) -> dict[str, Target]:
+    """Return a lasting login for each region of a cluster, through that region's own hosts."""
+    from frontend.wire.auth.sigv4 import LIFE_SECONDS_MAX
+
+    urls = [client.call("GetClusterUrl", name=peer["identifier"], region=peer["region"])["url"] for peer in peers]
+    lists, found = [addresses_in(parse_url(url)) for url in urls], {}
+    firsts = [each[0] for each in lists]  # A region's URL lists its own hosts, and then those of the others.
+    for peer, ((address, _, port), *rest) in zip(peers, lists, strict=True):
+        host, region, password = peer["endpoint"], peer["region"], target.password
+        if has_token:
+            password = client.in_region(region).token(host, target.user, LIFE_SECONDS_MAX)
+        others = tuple((host, each[0], each[2]) for each in takewhile(lambda each: each not in firsts, rest))
+        found[region] = replace(
+            target, host=host, hostaddr=address, port=port, password=password, others=others, http_url=f"https://{host}"
+        )
+    return found
 
 
 def _member_directory(fleet: Path, cluster: str) -> Path:
@@ -208,7 +230,14 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
     if node is not None or (directory / "cluster.json").exists():
         from deploy.server.sandbox.local_cluster import HOST, LocalCluster
 
-        return Target(HOST, LocalCluster.open(directory).node_for_clients(node).pg_port)
+        cluster = LocalCluster.open(directory)
+        chosen = cluster.node_for_clients(node)
+
+        def nodes(target: Target) -> dict[str, Target]:
+            serving = [chosen] if node else [each for each in cluster.nodes if each.runs_sql]
+            return {each.name: replace(target, port=each.pg_port, http_url=each.url) for each in serving}
+
+        return Target(HOST, chosen.pg_port, find_places=nodes)
     _refuse_fleet(directory)
     _UNTIL_EXIT.enter_context(keep_awake(directory))
     if holder(directory) is None:
@@ -219,7 +248,7 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
             f"the node in {directory} does not accept SQL connections",
             "If it is still starting, try again. If it lacks the role frontend, connect to a node that has it.",
         )
-    return Target(control.pg_host, control.pg_port)
+    return Target(control.pg_host, control.pg_port, http_url=control.url if control.url.startswith("http") else "")
 
 
 def program() -> str:

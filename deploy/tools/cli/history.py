@@ -51,14 +51,31 @@ def history() -> None:
 @option("--limit", type=click.IntRange(1), default=20, metavar="N", help="Number of changes.")
 @connection_options
 def show(url: str | None, limit: int, **connection: Any) -> None:
-    """List the latest changes to rows, newest first.
+    """List the latest changes to rows and definitions, newest first.
 
     `boreal data undo` takes the txid. For the values, or to filter the changes, query sys.journal
     (docs/guides/history.md). The command finds the node as `boreal sql` does.
     """
-    columns = 'committed_at, txid, username, operation, "schema", "table", key'
-    query = f"SELECT {columns} FROM sys.journal ORDER BY position DESC LIMIT {limit}"
-    run_statements(find_target([url] if url else [], **connection), [query], plain=False)
+    from pg8000.exceptions import DatabaseError
+
+    from deploy.tools.cli.sql_client import Client
+
+    target, latest = find_target([url] if url else [], **connection), f"ORDER BY position DESC LIMIT {limit}"
+    # DDL is rare, so a search for it without a lower bound could read the whole journal.
+    with Client(target) as client:
+        try:
+            positions = client.run(f"SELECT position FROM sys.journal {latest}")
+        except DatabaseError as error:
+            raise CommandError(error.args[0]["M"], "Check the node with `boreal status`, and the role in -U.") from None
+    recent = f"WHERE position >= {int(positions[-1][0]) if len(positions) == limit else 0} {latest}"
+    commit = "committed_at, txid, username"
+    query = f"""
+        SELECT {commit}, operation, "schema", name, key FROM (
+            (SELECT position, {commit}, operation || ' ' || kind AS operation, "schema", name, NULL AS key
+                FROM sys.schema_changes {recent})
+            UNION ALL (SELECT position, {commit}, operation, "schema", "table", key FROM sys.journal {recent})
+        ) AS changes {latest}"""
+    run_statements(target, [query], plain=False)
 
 
 @history.command()

@@ -47,6 +47,7 @@ from deploy.tools.cli.history import history
 from deploy.tools.cli.hosts import hosts
 from deploy.tools.cli.import_command import import_database
 from deploy.tools.cli.key import key as key_commands
+from deploy.tools.cli.load import load
 from deploy.tools.cli.mcp import mcp
 from deploy.tools.cli.node import member, storage
 from deploy.tools.cli.options import file_option, json_option, option
@@ -57,6 +58,7 @@ from deploy.tools.cli.service import cluster, service
 from deploy.tools.cli.sql import sql
 from deploy.tools.cli.status import status as status_command
 from deploy.tools.cli.status import stop as stop_command
+from deploy.tools.cli.stream import stream
 from deploy.tools.cli.undo import undo
 from deploy.tools.cli.usage import usage
 from journal.errors import BorealError, NodeFatal
@@ -70,7 +72,7 @@ Prepare = Callable[["Node"], Awaitable[str]]
 
 SECTIONS = {
     "Run a node or a fleet": ("demo", "start", "serve", "status", "stop"),
-    "Use a database": ("cluster", "sql", "data", "mcp"),
+    "Use a database": ("cluster", "sql", "stream", "load", "data", "mcp"),
     "Administer and test": ("fleet", "node", "auth", "service", "sandbox"),
 }
 """The commands under each heading of the help."""
@@ -380,7 +382,20 @@ _GROUPS = (
     click.Group("node", [debug, member, storage], help="Diagnose a node, and manage members and storage nodes."),
     click.Group("auth", [access_key, cert, key_commands, token], help="Manage credentials and encryption keys."),
 )
-for _command in (*_GROUPS, cluster, fleet, mcp, sandbox, serve, service, sql, status_command, stop_command):
+for _command in (
+    *_GROUPS,
+    cluster,
+    fleet,
+    load,
+    mcp,
+    sandbox,
+    serve,
+    service,
+    sql,
+    status_command,
+    stop_command,
+    stream,
+):
     main.add_command(_command)
 for _name in ("check", "deploy", "logs", "package", "upgrade"):
     fleet.add_command(hosts.commands[_name])

@@ -11,7 +11,6 @@ import dataclasses
 import os
 import re
 import shlex
-import ssl
 import tempfile
 import threading
 from collections.abc import Callable, Iterator
@@ -126,7 +125,7 @@ def run_shell(target: Target) -> None:
         if (settings := shell.config["main"])["history_file"] == "default":
             settings["history_file"] = str(directory / "history")
         shell.pgspecial.register(lambda: [(None, None, None, _HELP)], "help", "help", "Show hints.", NO_QUERY)
-        shell.connect(target.database, user=target.user, passwd=target.password, **_parameters(target))
+        shell.connect(target.database, user=target.user, passwd=target.password, **target.libpq_parameters())
         shell.pgexecute.run, pgbuffer._is_complete = partial(_run, shell.pgexecute), _is_complete
         threading.excepthook = _report_completion_error
         click.echo(_HELP)
@@ -138,18 +137,6 @@ def _prepare(directory: Path) -> None:
     (directory / "history").touch(0o600)  # Statements can contain passwords.
     if not (path := directory / "shell.conf").exists():
         path.write_text(_CONFIGURATION)
-
-
-def _parameters(target: Target) -> dict[str, str]:
-    hosts, addresses, ports = zip((target.host, target.hostaddr, target.port), *target.others, strict=True)
-    names = "sslmode", "sslrootcert", "sslcert", "sslkey", "passfile", "options", "application_name", "connect_timeout"
-    found = {name: str(getattr(target, name)) for name in names}
-    found |= {"host": ",".join(hosts), "port": ",".join(map(str, ports))}
-    if any(addresses):
-        found["hostaddr"] = ",".join(addresses)
-    if target.sslmode.startswith("verify") and not target.sslrootcert:
-        found["sslrootcert"] = ssl.get_default_verify_paths().cafile or "system"
-    return {name: value for name, value in found.items() if value}
 
 
 def _report_completion_error(failure: threading.ExceptHookArgs) -> None:

@@ -178,13 +178,19 @@ def _tls(target: Target) -> ssl.SSLContext | bool | None:
         return None
     if target.sslmode == "require" and not target.sslrootcert:
         return _unverified_tls(target)
+    context = verified_tls(target)
+    context.check_hostname = target.sslmode == "verify-full"
+    return context
+
+
+def verified_tls(target: Target) -> ssl.SSLContext:
+    """Return a context that verifies the server's certificate and name. Raise CommandError for an unusable file."""
     try:
         context = ssl.create_default_context(cafile=target.sslrootcert or None)
     except OSError as error:
         raise CommandError(
             f"sslrootcert {target.sslrootcert}: {describe(error)}", "Name a PEM file with the CA's certificate."
         ) from None
-    context.check_hostname = target.sslmode == "verify-full"
     return _with_certificate(context, target)
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+import ssl
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +44,8 @@ class Target:
         is_from_variables: True if only libpq's variables name the server, which may also be PostgreSQL.
         connect_timeout: In seconds, for each host. 0 means no limit.
         others: The (host, hostaddr, port) to try in order if this one is not available.
+        http_url: Where the same database serves HTTP, or "" if that is unknown. Without a port, `port` applies.
+        find_places: Implements `places` for a fleet's cluster or a sandbox.
     """
 
     host: str = Config().ports.pg_host
@@ -62,6 +65,42 @@ class Target:
     application_name: str = ""
     connect_timeout: int = 15
     others: tuple[tuple[str, str, int], ...] = ()
+    http_url: str = field(default="", compare=False)
+    find_places: Callable[[Target], dict[str, Target]] | None = field(default=None, compare=False)
+
+    def hosts(self) -> list[Target]:
+        """Return the same login for each single host."""
+        addresses = (self.host, self.hostaddr, self.port), *self.others
+        return [replace(self, host=host, hostaddr=address, port=port, others=()) for host, address, port in addresses]
+
+    def places(self) -> dict[str, Target]:
+        """Return the same login for each region of a cluster, node of a sandbox, or else host, by its name."""
+        if self.find_places is not None:
+            return self.find_places(self)
+        if self.host.startswith("/"):
+            return {"the node": self}
+        return {f"{each.hostaddr or each.host}:{each.port}": each for each in self.hosts()}
+
+    def libpq_parameters(self) -> dict[str, str]:
+        """Return libpq's parameters, except for the role, its password and the database."""
+        hosts, addresses, ports = zip((self.host, self.hostaddr, self.port), *self.others, strict=True)
+        names = (
+            "sslmode",
+            "sslrootcert",
+            "sslcert",
+            "sslkey",
+            "passfile",
+            "options",
+            "application_name",
+            "connect_timeout",
+        )
+        found = {name: str(getattr(self, name)) for name in names}
+        found |= {"host": ",".join(hosts), "port": ",".join(map(str, ports))}
+        if any(addresses):
+            found["hostaddr"] = ",".join(addresses)
+        if self.sslmode.startswith("verify") and not self.sslrootcert:
+            found["sslrootcert"] = ssl.get_default_verify_paths().cafile or "system"
+        return {name: value for name, value in found.items() if value}
 
     def find_password(self) -> str:
         """Return the given password, or that in PGPASSWORD, or that in libpq's password file, or ""."""
@@ -135,7 +174,7 @@ def from_parameters(given: Mapping[str, str], *, is_dsql_only: bool = False) -> 
             raise CommandError("sslmode verify-ca needs sslrootcert", "Name the CA's file, or use verify-full.")
     elif found["sslrootcert"] == "system":
         found |= {"sslrootcert": "", "sslmode": "verify-full"}
-    (host, hostaddr, port), *others = _addresses(found)
+    (host, hostaddr, port), *others = addresses_in(found)
     texts: dict[str, Any] = {
         "database" if name == "dbname" else name: value
         for name, value in found.items()
@@ -145,7 +184,8 @@ def from_parameters(given: Mapping[str, str], *, is_dsql_only: bool = False) -> 
     return Target(**texts, port=port, connect_timeout=int(timeout), others=tuple(others))
 
 
-def _addresses(parameters: Mapping[str, str]) -> list[tuple[str, str, int]]:
+def addresses_in(parameters: Mapping[str, str]) -> list[tuple[str, str, int]]:
+    """Return (host, hostaddr, port) for each host in libpq's parameters. Raise CommandError if one is invalid."""
     lists = [parameters.get(name, "").split(",") for name in ("host", "hostaddr", "port")]
     count, found = max(map(len, lists)), []
     try:

@@ -29,7 +29,7 @@ class _Txid(click.IntRange):
 @click.option("--dry-run", is_flag=True, help="Print all statements, and change nothing.")
 @connection_options
 def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any) -> None:
-    """Reverse a committed transaction.
+    """Reverse a committed transaction, including DROP TABLE and TRUNCATE.
 
     \b
       boreal sql -c "SELECT DISTINCT txid, username FROM sys.journal WHERE \\"table\\" = 'account'"
@@ -62,6 +62,8 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
                 client.run(statement)
             [[own]] = client.run("SELECT pg_catalog.txid_current()")
             client.run("COMMIT")
+            for notice in client.notices:
+                click.echo(f"Note: {_printable(notice[b'M'].decode())}", err=True)
         except DatabaseError as error:
             fields = error.args[0]
             lines = [f"{fields['C']}: {fields['M']}", *fields.get("D", "").splitlines()]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 # Import Locust first: it monkey-patches sockets for gevent, and psycopg checks for that when it is imported.
 from locust.env import Environment
+from locust.stats import stats_history
 
 # isort: split
 import itertools
@@ -190,16 +191,17 @@ class CheckedUser(SqlUser):
                 place.end_pause()
 
 
-def main(places: dict[str, dict[str, str]], workload: str, users: int, seconds: int, web_port: int | None) -> None:
+def main(places: dict[str, dict[str, str]], workload: str, users: int, seconds: int, web: bool) -> None:
     """Run `users` in each place, which is given by libpq's parameters, for `seconds` or, if 0, until a signal."""
     run = CheckedUser.load = Run([Place(*each) for each in places.items()], workload)
     environment = Environment(user_classes=[type(workload, (CheckedUser, run.user_class), {})], host=", ".join(places))
     runner = environment.create_local_runner()
-    if web_port is not None:
-        page = environment.create_web_ui("127.0.0.1", web_port)
-        gevent.sleep(0)  # Its greenlet opens the port.
-        if page.server is None or not page.server.started:
-            sys.exit(f"Error: port {web_port} is not available; choose another with --web PORT.")
+    if web:
+        page = environment.create_web_ui("127.0.0.1", 0)
+        with gevent.Timeout(UNAVAILABLE_SECONDS_MAX):
+            while page.server is None or not page.server.started:
+                time.sleep(0.01)
+        gevent.spawn(stats_history, runner)  # for the charts
         echo(f"Locust's page: http://127.0.0.1:{page.server.server_port}")
     stopped = Event()
     run.create_tables()
@@ -238,7 +240,7 @@ def _finish(run: Run) -> None:
 
 if __name__ == "__main__":
     try:
-        main(**json.loads(os.environ.pop("LOAD_ARGUMENTS")))
+        main(*json.loads(os.environ.pop("LOAD_ARGUMENTS")))
     except psycopg.Error as failure:
         sys.exit(f"Error: {failure}")
     except KeyboardInterrupt:

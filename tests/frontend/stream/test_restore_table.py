@@ -7,8 +7,10 @@ Method: pg_dump's output is compared before the loss and after the restoration. 
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
+import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
@@ -144,6 +146,21 @@ def test_what_no_longer_fits_is_refused(db: Connection, case: str) -> None:
         commit(db, *statements)
 
 
+@pytest.mark.parametrize("loss", ["drop table t", "truncate t"])
+@pytest.mark.parametrize("count", [3, pytest.param(100_000, marks=pytest.mark.release)])
+def test_consumers_of_a_published_table_receive_inserts(node: Server, db: Connection, loss: str, count: int) -> None:
+    commit(db, f"create table t as select generate_series(1, {count}) id; create index on t (id)")
+    commit(db, "create publication everything for all tables")
+    lost = commit(db, loss)
+    [(lsn,)] = rows(db, "select pg_current_wal_lsn()")
+    undo(db, lost)
+    commit(db, "insert into t values (0)")
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/v1/stream?from={lsn}") as stream:
+        changes = ((each["op"], each["after"]["id"]) for line in stream for each in json.loads(line).get("changes", ()))
+        assert list(iter(changes.__next__, ("insert", 0))) == [("insert", number + 1) for number in range(count)]
+    commit(db, "drop publication everything")
+
+
 def test_name_in_use_again(db: Connection) -> None:
     create = "create table t (id serial primary key); insert into t default values"
     commit(db, "create role gone; set role ann", create, "grant select on t to gone")
@@ -170,6 +187,8 @@ def test_undo_names_what_it_would_leave_out(db: Connection) -> None:
     assert rows(db, "table t") == [(1,)]
     with pytest.raises(errors.FeatureNotSupported, match='write to table "t"'):
         undo(db, commit(db, "truncate t; insert into t values (2)"))
+    with pytest.raises(errors.FeatureNotSupported, match="DDL other than"):
+        undo(db, commit(db, "update t set a = 3; alter table t alter a type text"))
     for position in 0, 1, 10**30:
         with pytest.raises(psycopg.Error, match="is not in the journal|no table"):
             commit(db, f"restore table t before position {position}")
@@ -203,6 +222,7 @@ def test_ddl_is_in_the_history(db: Connection) -> None:
     assert rows(db, "select count(*) from t") == [(2000,)]
 
 
+@pytest.mark.needs_full_node("only a member takes the request")
 def test_requested_erasure_prevents_restoration(node: Server, db: Connection) -> None:
     commit(db, "create table t as select 1 a")
     statements = undo_sql(db, commit(db, "drop table t"))

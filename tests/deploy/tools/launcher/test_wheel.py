@@ -142,6 +142,14 @@ def test_a_cluster_in_a_project_with_the_same_package_names(scripts: Path, proje
             assert cluster.stdout is not None
             assert any("psql" in line for line in cluster.stdout)
             assert "leader" in run(scripts / "boreal", "cluster", "status", cwd=project)
+            load = [scripts / "boreal", "load", "--seconds", "0", "--workload", "bank"]
+            with subprocess.Popen(
+                load, cwd=project, env=foreign_environment(), stdout=subprocess.PIPE, text=True
+            ) as users:
+                assert users.stdout is not None
+                assert any("tx/s" in line for line in users.stdout)
+                users.terminate()
+                assert users.stdout.read().count("acknowledged writes are there") == 2
         finally:
             cluster.send_signal(signal.SIGINT)
             cluster.communicate()
