@@ -287,9 +287,11 @@ class FleetHost:
         hosts = await asyncio.gather(*[self._host_status(each, problems) for each in ordered])
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
         awake = sorted({key for presence in links.present.values() for key in presence.demanded})
-        return FleetStatus(hosts, list(state.placements.values()), awake, problems + self._problems())
+        return FleetStatus(
+            hosts, list(state.placements.values()), awake, problems + self._problems(names_clusters=True)
+        )
 
-    def _problems(self) -> list[str]:
+    def _problems(self, *, names_clusters: bool = False) -> list[str]:
         """Return the problems that follow from the state and the presences."""
         state, links, problems = self._state, self._links, []
         # Any tenant can revoke its key, which must not keep the fleet from being upgraded.
@@ -320,7 +322,10 @@ class FleetHost:
             (moving, "members have yet to move"),
             (outdated, "the new release has yet to run"),
         ):
-            if keys:
+            if keys and not names_clusters:
+                system = ", counting its system cluster" if SYSTEM in keys else ""
+                problems.append(f"{what} in {len(keys)} of the fleet's clusters{system}")
+            elif keys:
                 more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
                 problems.append(f"{what} in cluster {', '.join(keys[:_LISTED_MAX])}{more}")
         return problems

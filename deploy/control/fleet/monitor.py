@@ -83,7 +83,7 @@ class FleetMonitor(Monitor):
         fleet = {
             "regions": [self._region(each, is_operator) for each in listing["regions"]],
             "hasQuorum": self._health(self._state.placements[SYSTEM]) != "unavailable",
-            "problems": self._problems(clusters) if is_operator else [],
+            "problems": self._problems() if is_operator else [],
         }
         return listing | {"clusters": clusters, "fleet": fleet}
 
@@ -117,13 +117,10 @@ class FleetMonitor(Monitor):
         await asyncio.gather(*map(ping, hosts, hosts.values()))
         return report
 
-    def _problems(self, clusters: list[Response]) -> list[str]:
-        """Return the fleet's problems with the names of these clusters, and without the IDs of any others."""
-        names = {
-            peer["identifier"]: each["name"] or peer["identifier"] for each in clusters for peer in each["regions"]
-        }
+    def _problems(self) -> list[str]:
+        """Return the fleet's problems without their examples, which may be the clusters and errors of any account."""
         problems = self._fleet_problems() + [each for report in self._reports.values() for each in report.problems]
-        return [re.sub(r"\b[a-z0-9]{26}\b", lambda found: names.get(found[0], "(hidden)"), each) for each in problems]
+        return [re.sub(r"(?s), such as .*", "; `boreal status` has the details", each) for each in problems]
 
     def _region(self, region: str, is_operator: bool) -> Response:
         hosts = sorted((each for each in self._state.hosts.values() if each.region == region), key=lambda it: it.zone)

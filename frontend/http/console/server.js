@@ -7,6 +7,7 @@ import { Connection, failure } from "./postgres.js";
 import { createToken, signedFetch } from "./sigv4.js";
 
 const FETCH_MS_MAX = 5000;
+const OVERVIEW_MS_MAX = 15_000;
 const CHANGE_MS_MAX = 60_000;
 
 /** The server's description of itself: `Site` in frontend/http/web_console.py. */
@@ -99,7 +100,7 @@ export async function fetchText(account, path) {
 /** Call the `dsql` API with the account's access key, and return the response. Errors have AWS's name as `code`. */
 export async function callApi(account, method, path, members = {}, region = site.region) {
   const [query, body] = method === "POST" ? [{}, JSON.stringify(members)] : [members, ""];
-  const signal = AbortSignal.timeout(path.startsWith("/overview") ? FETCH_MS_MAX : CHANGE_MS_MAX);
+  const signal = AbortSignal.timeout(path.startsWith("/overview") ? OVERVIEW_MS_MAX : CHANGE_MS_MAX);
   const response = await signedFetch(account, region, method, path, query, body, signal).catch(unreachable);
   const content = await response.json();
   if (!response.ok) throw failure({ code: response.headers.get("x-amzn-ErrorType"), message: content.message });

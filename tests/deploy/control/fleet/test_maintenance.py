@@ -56,3 +56,6 @@ def test_verification_yields_and_finds_damage(tmp_path: Path) -> None:
             file.seek(10_000)
             file.write(b"damage")
         until(lambda: "the verification of 1 cluster" in str(fleet.status().hosts[0].warnings))
+        while "the verification" not in (shown := str(fleet.services[1].call("GetOverview")["fleet"]["problems"])):
+            time.sleep(0.2)
+        assert first["identifier"] not in shown  # the cluster could be another account's
