@@ -33,6 +33,7 @@ from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
 from storage.catalog.differences import emptied_tables, other_changes
 from storage.catalog.objects import (
+    AclEntry,
     CatalogObject,
     CompositeType,
     Domain,
@@ -129,13 +130,11 @@ class _Restoration:
     def _without_lost_links(self, item: Relation, own: set[int]) -> Relation:
         """Remove the grants to dropped roles, and the links to other tables that were cut when this one was dropped."""
 
-        def with_grantees(holder: Any) -> Any:
-            kept = [entry for entry in holder.acl or () if not entry[0] or entry[0] in self._draft.catalog.objects]
-            return replace(holder, acl=holder.acl and tuple(kept))
+        def kept(acl: tuple[AclEntry, ...] | None) -> tuple[AclEntry, ...] | None:
+            return acl and tuple([entry for entry in acl if not entry[0] or entry[0] in self._draft.catalog.objects])
 
-        item = with_grantees(item)
         if not isinstance(item, Table):
-            return item
+            return replace(item, acl=kept(item.acl))
         for oid in sorted({item.parent, *item.inherits} - own - {0}):
             raise unsupported(
                 f'restoring table "{item.name}" without its parent "{self._then.table(oid).name}"',
@@ -143,7 +142,8 @@ class _Restoration:
             )
         return replace(
             item,
-            columns=tuple(map(with_grantees, item.columns)),
+            acl=kept(item.acl),
+            columns=tuple([replace(each, acl=kept(each.acl)) for each in item.columns]),
             referenced_by=(),
             disabled_constraints=tuple([oid for oid in item.disabled_constraints if oid in own]),
             children=tuple([oid for oid in item.children if oid in own]),
