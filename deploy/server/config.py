@@ -39,7 +39,7 @@ KINDS: dict[frozenset[str], NodeKind] = {
 }
 """The valid combinations of roles. A witness has the same role as a member without tables."""
 OWNER_VERIFIER_NAME = "owner-verifier"
-"""The file beside a cluster's data directory in which `boreal serve` keeps the verifier of the owner's password."""
+"""The file in a cluster's directory in which `boreal serve` keeps the verifier of the owner's password."""
 
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1)]
