@@ -31,14 +31,14 @@ class RemoteError(BorealError):
     """A host is unreachable, or a command failed on it. The message has the host's name and the error output."""
 
     sqlstate = "F0000"
-    next_step = "Check that `ssh HOST sudo true` works without a password, and read `boreal hosts logs INVENTORY`."
+    next_step = "Check that `ssh HOST sudo true` works without a password, and read `boreal fleet logs INVENTORY`."
 
 
 class RolloutError(BorealError):
     """The rollout stopped before all hosts matched the inventory. The message gives the reason."""
 
     sqlstate = "F0000"
-    next_step = "Check `boreal hosts status INVENTORY`, fix the cause, and run the command again."
+    next_step = "Check `boreal status --inventory FILE`, fix the cause, and run the command again."
 
 
 class Remote:

@@ -42,6 +42,10 @@ class SettingRow(NamedTuple):
     reset_value: str | None
 
 
+PasswordUse = Literal["accepted", "ignored", "managed"]
+"""A password is ignored if logins need a token, and managed if `boreal serve` sets it."""
+
+
 class SessionRow(msgspec.Struct, array_like=True):
     """A row of pg_stat_activity. Timestamps are microseconds since 2000-01-01 UTC."""
 
@@ -64,6 +68,8 @@ class SessionRow(msgspec.Struct, array_like=True):
     awaits_worker: bool = False  # The statement is waiting for a forked worker slot
     awaits_budget: bool = False  # The statement is delayed because its role has exceeded its budget
     awaits_read: bool = False  # The statement is waiting for a storage node
+    server_address: str | None = None
+    server_port: int | None = None
 
 
 class WebhookRow(NamedTuple):
@@ -428,6 +434,9 @@ class SystemInformation(Protocol):
     def settings(self) -> Iterable[SettingRow]:
         """Return all settings that the current role may read, ordered by name."""
 
+    def password_use(self, role: str) -> PasswordUse:
+        """Return what logins would do with a password that SQL sets for a role."""
+
     def access_rules(self) -> Iterable[AccessRuleRow]:
         """Return the current contents of the host-based authentication file (pg_hba_file_rules)."""
 
@@ -551,7 +560,7 @@ class SystemInformation(Protocol):
         """Return the earliest timestamptz at which AS OF finds data, or None if nothing has been committed."""
 
     def changes(
-        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
+        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool, is_ddl: bool = False
     ) -> Iterator[list[tuple[Any, ...]]]:
         """Yield the rows of sys.journal that are visible to the transaction and the role, in commit order.
 
@@ -560,6 +569,7 @@ class SystemInformation(Protocol):
         Args:
             columns: The `JournalColumn` values to fill in. All other columns are None.
             is_reversed: Start with the newest transaction.
+            is_ddl: Yield the rows of sys.schema_changes instead.
         """
 
     def undo_statements(self, txid: int) -> Steps[list[str]]:

@@ -1,6 +1,6 @@
 """Replays the shell commands in a documentation page, in order, as a reader with two terminals would.
 
-An `sh` block shows commands without output. Of these, `boreal demo` and `boreal cluster start` are started in the
+An `sh` block shows commands without output. Of these, `boreal demo` and `boreal sandbox start` are started in the
 background on free ports, and replace the previous server. A `console` block shows commands after `$ `, each followed by
 its output. Values that vary between runs are masked before the comparison.
 """
@@ -60,7 +60,7 @@ def exchanges(block: str) -> Iterator[tuple[str, str]]:
 
 def comparable(command: str, output: str) -> list[str]:
     """Return the masked output. For cluster commands, also mask which full node is the leader, and all numbers."""
-    if not command.startswith("boreal cluster"):
+    if not command.startswith(("boreal sandbox", "boreal status")):
         return masked(output)
     return sorted(" ".join(re.sub(r"[\d.]+|─+", "#", line).split()) for line in masked(output))
 
@@ -101,7 +101,7 @@ class Reader:
         if arguments[0] == "demo":
             self._data, ports = "boreal-data", ["--pg-port", "0", "--http-port", "0"]
         else:
-            assert arguments[:2] == ["cluster", "start"], arguments
+            assert arguments[:2] == ["sandbox", "start"], arguments
             self._data, ports = "boreal-cluster", ["--base-port", "0"]
         command = [*_BOREAL, *arguments, *ports, "--data", self._data]
         process = self._server.enter_context(

@@ -40,6 +40,8 @@ def own_host(settings: ServiceSettings) -> Host:
         release=_release(),
         nodes_max=settings.clusters_max,
         region_sets=settings.region_sets,
+        client_host=settings.client_host(),
+        pg_port=settings.pg_port,
     )
     if earlier is None:
         replace_file(file, msgspec.json.encode(host))
@@ -53,7 +55,7 @@ def own_host(settings: ServiceSettings) -> Host:
 
 
 def _release() -> str:
-    """Return the name of this build: that of its package (`boreal hosts`), or the version and a hash of the sources."""
+    """Return the name of this build: that of its package, or the version and a hash of the sources."""
     if (about := Path(sys.prefix, "package.json")).exists():
         return str(msgspec.json.decode(about.read_bytes())["name"])
     digest = hashlib.sha256()

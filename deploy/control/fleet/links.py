@@ -38,7 +38,7 @@ class Unavailable(BorealError):
     """Another host of the fleet, or its system cluster, cannot carry out a request at present."""
 
     sqlstate = "57P03"
-    next_step = "Check the hosts with `boreal fleet status`."
+    next_step = "Check the hosts with `boreal status`."
 
 
 class Presence(msgspec.Struct, frozen=True):
@@ -123,6 +123,12 @@ class Links:
     def can_run(self, name: str, placement: Placement) -> bool:
         """Check whether a host is up, and its member of a placement is not known to fail."""
         return self.is_up(name) and placement.key not in self.present[name].failing
+
+    def has_quorum(self, placement: Placement) -> bool:
+        """Check whether this host reaches a majority of a journal's votes. A standby counts for its voter."""
+        members = [node for node in placement.nodes if node.state != "joining" and node.host in self.present]
+        votes = {node.slot if node.slot in placement.standby_slots else node for node in members}
+        return 2 * len(votes) > len(placement.voters)
 
     def announce(self, **fields: Any) -> None:
         """Change this host's presence."""

@@ -25,12 +25,11 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Node, State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import BUSY_SHARES, Client
-from deploy.control.service.clusters import Cluster, ClusterStore, peer_policy_name
+from deploy.control.service.clusters import Cluster, ClusterStore, peer_endpoint
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor, not_active
 from deploy.server.node.file_limits import descriptor_limit
 from frontend.errors import SqlError
-from frontend.wire.handover import PeerEndpoint
 from journal.channel import Kind
 from journal.frames import read_frame, write_frame
 from journal.pending_connections import PendingConnections
@@ -121,6 +120,17 @@ class Relay:
                 refusal = error
         raise refusal
 
+    def refusal(self, identifier: str) -> SqlError | None:
+        """Return an error unless this host reaches a majority of a cluster's votes. This wakes nothing."""
+        if (cluster := self._state.clusters.get(identifier)) is None:
+            return self._supervisor.refusal(identifier)
+        if not cluster.takes_clients:
+            return not_active(self._settings, cluster)
+        if self._links.is_up(self._links.name) and self._links.has_quorum(self._state.placements[cluster.placement]):
+            return None
+        message = "unable to accept connection, this host is stopping or cannot reach a quorum of the cluster"
+        return SqlError("57P03", message, hint="Use another host, or check the hosts with `boreal status`.")
+
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass a CancelRequest to all hosts, because it does not name its cluster."""
         self._supervisor.cancel(process_id, secret)
@@ -143,12 +153,7 @@ class Relay:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
 
     def _from_peer(self, cluster: Cluster, message: Client) -> Client:
-        name, region = cluster.identifier, cluster.region
-        arn, host_name = (
-            self._settings.cluster_arn(cluster.account, name, region),
-            self._settings.endpoint(name, region),
-        )
-        endpoint = PeerEndpoint(name, arn, region, host_name, peer_policy_name(name))
+        endpoint = peer_endpoint(self._settings, cluster.account, cluster.identifier, cluster.region)
         return msgspec.structs.replace(message, endpoint=endpoint)
 
     def _nodes(self, identifier: str) -> list[Node]:

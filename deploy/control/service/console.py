@@ -49,7 +49,9 @@ class ServiceConsole:
     def routes(self) -> list[web.RouteDef]:
         """Return the routes. They refuse pages of other origins, which the signed operations need not do."""
         settings = self._settings
-        site = Site(profile=settings.profile, region=settings.region, zone=settings.zone, pg_port=settings.pg_port)
+        site = Site(
+            profile=settings.profile, region=settings.region, zone=settings.zone, is_fleet=bool(settings.fleet_host)
+        )
         routes = [
             web.get("/", _index),
             web.get("/console/sql/{identifier}", self._relay),
@@ -79,7 +81,9 @@ class ServiceConsole:
         # Both directions run from the start, so that a client that leaves does not keep waiting for its cluster.
         pumps = [
             asyncio.create_task(_to_cluster(client, here)),
-            asyncio.create_task(self._to_client(request, client, here, there, Client(address, port, "plain"))),
+            asyncio.create_task(
+                self._to_client(request, client, here, there, Client(address, port, "plain", knows_scram=False))
+            ),
         ]
         self._relays.update(pumps)
         with here, there:

@@ -31,9 +31,12 @@ from deploy.control.service.isolation import public_environment
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metrics import ServiceMetrics
+from deploy.control.service.monitor import Monitor
+from deploy.control.service.named_clusters import SingleHost
 from deploy.control.service.operations import Operations
 from deploy.control.service.restores import Adopter, serve_restore
 from deploy.control.service.router import Router
+from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.control.service.stream_host import StreamHost
 from deploy.control.service.supervisor import Destinations, Supervisor
@@ -48,7 +51,6 @@ from frontend.errors import SqlError
 from frontend.http.connections import HttpConnections
 from frontend.http.lazy_listener import listen
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
-from frontend.wire.tls import load_server_tls
 from journal import system
 from journal.durable_files import replace_file
 from journal.errors import BorealError
@@ -93,6 +95,7 @@ def run_service(
     *,
     shows_secret: bool,
     fleet_of: FleetFactory | None = None,
+    is_preloaded: bool = False,
 ) -> None:
     """Run the service in this process until SIGTERM or SIGINT, and then drain it.
 
@@ -100,6 +103,7 @@ def run_service(
         announce: Receives the start-up message once clients can connect.
         shows_secret: Include the secret of the access key in that message.
         fleet_of: Makes the service a host of a fleet.
+        is_preloaded: See `ForkServer`.
 
     Raises:
         BorealError, OSError: The service cannot start; for example, its directory or a port is in use.
@@ -110,7 +114,7 @@ def run_service(
     system.raise_file_limit()
     logs.configure(settings.log_level, settings.log_format)
     environment = public_environment() if settings.isolate_accounts else None
-    with lock(settings.directory), contextlib.closing(ForkServer(environment)) as forks:
+    with lock(settings.directory), contextlib.closing(ForkServer(environment, is_preloaded=is_preloaded)) as forks:
         asyncio.run(_serve(settings, forks, fleet_of, announce, shows_secret=shows_secret))
 
 
@@ -154,9 +158,14 @@ async def _serve(
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
-        calls = fleet.calls if fleet is not None else Operations(settings, store, lifecycle)
+        monitor = Monitor(store, supervisor, maintenance)
+        calls = (
+            fleet.calls
+            if fleet
+            else SingleHost(settings, store, Operations(settings, store, lifecycle), supervisor, monitor)
+        )
         destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
-        router = Router(settings, destinations, load_server_tls(files.certificate_file, files.key_file))
+        router = Router(settings, destinations, ServerCertificates(settings, files))
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
         joined = spawn(fleet.join() if fleet is not None else asyncio.sleep(0))
 
@@ -183,11 +192,11 @@ async def _serve(
         closing.callback(Path(path).unlink, missing_ok=True)
         routes = ServiceMetrics(settings, store, supervisor).routes
         api = await closing.enter_async_context(
-            serve_api(settings, calls, destinations, api_sockets, router.tls, routes)
+            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         tasks.append(spawn(maintenance.run()))
-        message = _publish(settings, files, shows_secret=shows_secret)
+        message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
         announce(message)
@@ -210,6 +219,12 @@ def _api_name(settings: ServiceSettings) -> str:
     """Return the host in the API's URL. A wildcard address has no name of its own, so it gets one in the zone."""
     is_unnamed = settings.api_host in ("", "0.0.0.0", "::") or (settings.fleet_host and settings.api_uses_tls)
     return f"api.{settings.zone}" if is_unnamed else settings.api_host
+
+
+def api_url(settings: ServiceSettings) -> str:
+    """Return the URL of the API and the console."""
+    name, scheme = _api_name(settings), "https" if settings.api_uses_tls else "http"
+    return f"{scheme}://{f'[{name}]' if ':' in name else name}:{settings.api_port}"
 
 
 def _certificates(settings: ServiceSettings, regions: Collection[str] = ()) -> LocalTls:
@@ -238,11 +253,11 @@ async def _renew(
         reload.clear()
         try:
             files = _certificates(settings, calls.regions)
-            router.tls = api.tls = load_server_tls(files.certificate_file, files.key_file)
+            router.certificates = ServerCertificates(settings, files)
+            api.tls = router.certificates.local
         except (BorealError, OSError) as error:
             logger.error("could not renew the certificates: %s", error)
-        else:
-            supervisor.reload()
+        supervisor.reload()
 
 
 async def _serve_command(
@@ -266,14 +281,13 @@ async def _serve_command(
         writer.close()
 
 
-def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) -> str:
+def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool, is_multi_region: bool) -> str:
     """Create the first access key, write the files through which clients find the service, and return the message."""
     key = admin_key(AccessKeys(settings.access_keys_file), settings.cluster_arn(DEFAULT_ACCOUNT, "*"))
     variables = client_variables(
         key=key, region=settings.region, host=settings.pg_host, port=settings.pg_port, tls=files
     )
-    name = _api_name(settings)
-    url = f"{'https' if settings.api_uses_tls else 'http'}://{f'[{name}]' if ':' in name else name}:{settings.api_port}"
+    url = api_url(settings)
     variables |= {"AWS_ENDPOINT_URL_DSQL": url, "CLUSTER_ZONE": settings.zone}
     if settings.api_uses_tls:
         variables["AWS_CA_BUNDLE"] = str(files.bundle_file)
@@ -289,6 +303,6 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) 
     return (
         f"Boreal is ready: API at {url}, clusters {settings.endpoint('ID')} on {settings.pg_host}:{settings.pg_port}"
         f"   (data in {settings.data_directory})\n\n{publish(variables, settings.directory, shows_secret=shows_secret)}"
-        "\nThen `boreal service create-cluster` or `aws dsql create-cluster` creates a cluster."
-        f"\nSo does the web console at {addresses.api_url}."
+        f"\n`boreal cluster create NAME{' --multi-region' * is_multi_region}` creates a cluster, and prints a URL that "
+        f"needs none of these.\nSo does the web console at {addresses.api_url}."
     )

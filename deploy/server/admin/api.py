@@ -1,6 +1,6 @@
 """The admin API of a running node: membership changes, leadership transfer, checkpoints and diagnostics.
 
-    boreal member … --data DIR ──reads DIR/control.json──▶ POST /control/… with the token ──▶ Replica
+    boreal node member … --data DIR ──reads DIR/control.json──▶ POST /control/… with the token ──▶ Replica
 
 Only users who can read the data directory may send admin requests: at startup the node writes a fresh token there, in a
 file readable only by its owner. Membership changes must be made on the leader (`journal.raft.membership`). Any other
@@ -331,7 +331,7 @@ def keep_awake(directory: Path) -> Iterator[None]:
                 is_running = not connection.connect_ex(path)
             if is_running and not cluster.exists():
                 error = ControlError(f"{service} has no files of a cluster {cluster.name}")
-                error.next_step = "Check the ID. In a fleet, `boreal fleet status ID` shows the cluster's hosts."
+                error.next_step = "Check the ID. In a fleet, `boreal status ID` shows the cluster's hosts."
                 raise error
             if is_running:
                 connection.settimeout(CHECKPOINT_SECONDS_MAX)

@@ -97,7 +97,7 @@ if TYPE_CHECKING:
     from deploy.server.node.local_gateway_supervisor import LocalGateways
     from deploy.server.node.sql_part import SqlPart
     from frontend.services.node_state import Services
-    from frontend.wire.handover import Client
+    from frontend.wire.handover import Client, PeerEndpoint
     from frontend.wire.listener import Listener
 
 logger = logging.getLogger(__name__)
@@ -114,6 +114,7 @@ class Node:
             `pg_socket_directory`.
         network: Replaces the host's network if `environment` is None.
         local_gateway: Makes this a local gateway of another node. It then has no port for clients and no admin API.
+        peers: In a fleet, the endpoints of the cluster in its other regions.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -134,7 +135,9 @@ class Node:
         hosted_as: int = 0,
         network: Network | None = None,
         local_gateway: Setup | None = None,
+        peers: tuple[PeerEndpoint, ...] = (),
     ) -> None:
+        self._peers = peers
         limits = with_memory_shares(config.limits, config.node.processes)
         self.config = config = msgspec.structs.replace(config, limits=limits)
         if local_gateway is not None and local_gateway.socket_directory is not None:
@@ -230,7 +233,7 @@ class Node:
     async def _start(self) -> None:
         config, context, directory = self.config, self._context, self._context.directory
         began = time.perf_counter()
-        access = load_access(config)
+        access = load_access(config, self._peers)
         journal_of, sql_of = _import_parts(config)
         if not (context.hosted_as or context.local_gateway or (directory / LOCK_NAME).exists()):
             await _check_ports(config)
@@ -241,7 +244,9 @@ class Node:
         refuse_unfinished(directory)
         refuse_other_role(directory, config.node.kind)
         make_private(directory)
-        for left in directory.glob(f"{VERIFY_PREFIX}*"):  # `boreal verify` was killed, and erasure would miss its copy
+        for left in directory.glob(
+            f"{VERIFY_PREFIX}*"
+        ):  # `boreal data verify` was killed, and erasure would miss its copy
             shutil.rmtree(left, ignore_errors=True)
         self._prepare_local_gateways_directory()
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
@@ -253,7 +258,7 @@ class Node:
         journal.lifetime.failed.add_done_callback(self._on_failed)
         if sql_of is not None:
             self.sql = sql_of(journal, has_tls=self._tls is not None)
-        roles = CatalogRoles(self.view) if self.view is not None else None
+        roles = CatalogRoles(self.view, self._context) if self.view is not None else None
         self._admission = Authenticator(
             access, roles, tls_required=config.access.tls_required, cluster=config.node.cluster
         )
@@ -359,7 +364,7 @@ class Node:
         If a file is invalid, log the error and keep the old configuration.
         """
         try:
-            tls, access = load_tls(self.config), load_access(self.config)
+            tls, access = load_tls(self.config), load_access(self.config, self._peers)
             if self._context.peer_tls[0] is not None:
                 renew_peer_contexts(self._context.peer_tls, *self.config.node.peer_files)
         except BorealError as error:
@@ -566,7 +571,7 @@ class Node:
             NodeMetrics,  # already loaded by the HTTP server that received this request
         )
 
-        return capture_node_state(await self.full_status(), self.config, NodeMetrics(self))
+        return capture_node_state(await self.full_status(), self.config, NodeMetrics(self), list(self.history.points))
 
     # ── fatal errors ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -654,7 +659,7 @@ def _environment(faults: Faults | None, network: Network | None) -> Environment:
 
 
 async def _sweep_scratch_directories(directory: Path) -> None:
-    """Delete the copies of ranges that a killed `boreal backup` or `boreal verify` has left, once a minute."""
+    """Delete the copies of ranges that a killed backup or verification has left, once a minute."""
     while True:
         if any(directory.glob(f"{SCRATCH_PREFIX}*")):
             await asyncio.to_thread(remove_abandoned_scratch, directory)

@@ -1,4 +1,4 @@
-"""The `boreal access-key` commands. They change the file of keys directly, so they need no running node or service."""
+"""The `boreal auth access-key` commands. They change the file of keys directly, so nothing has to be running."""
 
 from __future__ import annotations
 
@@ -159,19 +159,23 @@ def key_from_environment() -> tuple[str, str]:
 
 
 def _default_directory() -> Path:
-    ca_file = Path(os.environ.get("PGSSLROOTCERT", ""))
-    if ca_file.match("tls/ca.pem") and (ca_file.parents[1] / "dsql.env").exists():
-        return ca_file.parents[1]
+    files = {Path(os.environ.get(name, "")) for name in ("DSQL_PGSSLROOTCERT", "PGSSLROOTCERT")}
+    sourced = [
+        each.parents[1] for each in files if each.match("tls/ca.pem") and (each.parents[1] / "dsql.env").exists()
+    ]
+    if len(sourced) == 1:
+        return sourced[0]
     node, service = Path("boreal-data"), Path("boreal-service")
-    if node.is_dir() if service.is_dir() else os.environ.get("AWS_ENDPOINT_URL_DSQL"):
+    if sourced or (node.is_dir() if service.is_dir() else os.environ.get("AWS_ENDPOINT_URL_DSQL")):
         raise CommandError("it is not clear which node or service is meant", "Name its directory with --data.")
     return service if service.is_dir() else node
 
 
 def _open(data: Path | None, file: Path | None) -> AccessKeys:
+    from deploy.control.service.local_hosts import surviving_host
     from frontend.wire.auth.access_keys import FILE_NAME, AccessKeys
 
-    path = file or (data or _default_directory()) / FILE_NAME
+    path = file or surviving_host(data or _default_directory()) / FILE_NAME
     if not path.parent.is_dir():
         raise CommandError(f"there is no directory {path.parent}", "Name the data directory with --data.")
     return AccessKeys(path)

@@ -1,4 +1,4 @@
-"""The `boreal debug bundle` command."""
+"""The `boreal node debug bundle` command."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from deploy.server.config import Config, ConfigError, load
+from deploy.tools.cli.discovery import node_directory
 from deploy.tools.cli.errors import describe
 from deploy.tools.cli.options import file_option, option
 from journal.system import require_linux
@@ -49,7 +50,7 @@ def bundle(
     Run this on the node's host, as root or as the user that runs the node. It also works if the node has stopped or
     hangs. Parts that cannot be collected are skipped and listed.
     """
-    require_linux("`boreal debug bundle`")
+    require_linux("`boreal node debug bundle`")
     from deploy.server.debug.bundle import summary, take, write
     from deploy.server.debug.collectors import Subject
 
@@ -78,6 +79,8 @@ def _settings(file: Path | None, data: str | None) -> tuple[Config, str]:
     """
     if file is None and data is None and INSTALLED.exists():
         file = INSTALLED
+    elif file is None and data is None and "BOREAL_DATA_DIRECTORY" not in os.environ:
+        data = str(node_directory(None))
     try:
         return load(file, os.environ, {"data_directory": data}), ""
     except ConfigError as error:

@@ -40,10 +40,7 @@ from deploy.server.node.exit_status import EXIT_ERROR
 from journal import system
 from journal.errors import BorealError, CorruptData, NodeFatal
 
-_RUNNING_HINT = (
-    "Check the address and that the node is running. `boreal start` starts a node; for a local cluster, run "
-    "`boreal cluster status`."
-)
+_RUNNING_HINT = "Check the address and that the node is running. `boreal start` starts one, and `boreal serve` a fleet."
 _ERRNO_HINTS = {
     (errno.ENOENT,): "Check the path.",
     (errno.EACCES, errno.EPERM): "Run the command as a user who has access, or choose another path or port.",
@@ -55,7 +52,7 @@ _ERRNO_HINTS = {
     (errno.ENOSPC, errno.EDQUOT, errno.EFBIG): "Free some disk space, or choose a path on another disk.",
     (errno.EMFILE, errno.ENFILE): "Raise the limit on open files (ulimit -n).",
     (errno.ENOMEM,): "Free some memory and try again.",
-    system.NO_KEY: "The directory is encrypted and locked. Start its node, or run `boreal key unlock --data DIR`.",
+    system.NO_KEY: "The directory is encrypted and locked. Start its node, or run `boreal auth key unlock --data DIR`.",
     (errno.EIO,): "Check the disk and the kernel log (dmesg).",
     (errno.EADDRINUSE,): (
         "Stop the program that uses the port (`ss -ltnp` names it), or choose other ports with --pg-port and "
@@ -69,7 +66,7 @@ _CLASS_HINTS: dict[type[BaseException], str] = {
     TimeoutError: "Check the address and any firewall, and that the node is not paused or overloaded.",
     tomllib.TOMLDecodeError: "Correct the file. It must be TOML, with lines such as: pg_port = 5433",
     UnicodeError: "Check that the input is the intended one, and convert it to UTF-8.",
-    CorruptData: "Keep the damaged files, and restore from a backup (`boreal restore --help`) or replace the node.",
+    CorruptData: "Keep the damaged files, and restore a backup (`boreal data restore --help`) or replace the node.",
 }
 _TYPE_NAMES = {
     "int": "an integer",
@@ -176,16 +173,16 @@ def _specific_hint(error: BaseException) -> str | None:
     if own := vars(error).get("next_step"):  # advice for this very error, and not just for its class
         return str(own)
     if "holds no journal" in str(error):
-        return _running_demos().lstrip()
+        return _demo_hints().lstrip()
     if re.search("`boreal |pip install|apt-get install", str(error)):
         return ""
     for cause in reversed(list(_causes(error))):
         if isinstance(cause, NoNode):
-            return f"Name the node's data directory with --data; `boreal start` prints it.{_running_demos()}"
+            return f"Name the node's data directory with --data; `boreal start` prints it.{_demo_hints()}"
         if isinstance(cause, ssl.SSLCertVerificationError):
             return "Name the CA's certificate (--ca or sslrootcert), and use a host name that the certificate lists."
         if isinstance(cause, ssl.SSLError):
-            return "Check that the port uses TLS, and that certificate and key are matching PEM files (`boreal cert`)."
+            return "Check that the port uses TLS, and that certificate and key are matching PEM files."
         for numbers, text in _ERRNO_HINTS.items():
             if isinstance(cause, OSError) and cause.errno in numbers:
                 return text
@@ -199,17 +196,21 @@ def _specific_hint(error: BaseException) -> str | None:
     return 'See "The node exits" in docs/guides/troubleshoot.md.' if isinstance(error, NodeFatal) else None
 
 
-def _running_demos() -> str:
-    """Return a line with the directory of each running demo, for a command that found no node in its own.
-
-    The user must choose one, because such a command may stop or change the node.
-    """
-    demos = ""
+def running_demos() -> dict[Path, int]:
+    """Return the process ID of each demo of this user, by its temporary directory."""
+    demos = {}
     for directory in Path(tempfile.gettempdir()).glob(f"{DEMO_PREFIX}*"):
         with suppress(FileNotFoundError, NotADirectoryError):  # the demo has just ended, or this is not one
             if directory.lstat().st_uid == os.getuid() and (process := holder(directory)) is not None:
-                demos += f"\nFor `boreal demo` with process ID {process}, use --data {shlex.quote(str(directory))}"
+                demos[directory] = process
     return demos
+
+
+def _demo_hints() -> str:
+    return "".join(
+        f"\nFor `boreal demo` with process ID {process}, use --data {shlex.quote(str(directory))}"
+        for directory, process in running_demos().items()
+    )
 
 
 def _command_path() -> str:
@@ -288,7 +289,8 @@ def report_errors(command: click.Command) -> None:
         for child in command.commands.values():
             report_errors(child)
     run = command.callback
-    assert run is not None
+    if run is None:
+        return
 
     def reporting(**parameters: Any) -> None:
         try:

@@ -1,4 +1,4 @@
-"""The `boreal history` commands."""
+"""The `boreal data history` commands."""
 
 from __future__ import annotations
 
@@ -14,9 +14,17 @@ import msgspec
 from deploy.server.admin.api import ControlError, ErasureOrder, ErasureStatus, keep_awake, send_erasure_request
 from deploy.server.data.branches import update_branches
 from deploy.tools.cli.backup import open_backup
-from deploy.tools.cli.discovery import NODE_DIRECTORY, admin_directory, running_directory
+from deploy.tools.cli.discovery import admin_directory, node_directory
 from deploy.tools.cli.errors import CommandError, NumberRange, explain
-from deploy.tools.cli.options import directory_option, json_option, option, seconds_option
+from deploy.tools.cli.options import (
+    DefaultCommandGroup,
+    become_account,
+    cluster_option,
+    directory_option,
+    json_option,
+    option,
+    seconds_option,
+)
 from deploy.tools.cli.sql import connection_options, find_target, run_statements
 from journal.errors import BorealError
 
@@ -33,9 +41,9 @@ _STATES = {
 }
 
 
-@click.group()
+@click.group(cls=DefaultCommandGroup, no_args_is_help=False)
 def history() -> None:
-    """Show recent changes, or erase deleted and overwritten data."""
+    """Show recent changes (the default), or erase deleted and overwritten data."""
 
 
 @history.command()
@@ -43,14 +51,31 @@ def history() -> None:
 @option("--limit", type=click.IntRange(1), default=20, metavar="N", help="Number of changes.")
 @connection_options
 def show(url: str | None, limit: int, **connection: Any) -> None:
-    """List the latest changes to rows, newest first.
+    """List the latest changes to rows and definitions, newest first.
 
-    `boreal undo` takes the txid. For the values, or to filter the changes, query sys.journal (docs/guides/history.md).
-    The command finds the node as `boreal sql` does.
+    `boreal data undo` takes the txid. For the values, or to filter the changes, query sys.journal
+    (docs/guides/history.md). The command finds the node as `boreal sql` does.
     """
-    columns = 'committed_at, txid, username, operation, "schema", "table", key'
-    query = f"SELECT {columns} FROM sys.journal ORDER BY position DESC LIMIT {limit}"
-    run_statements(find_target([url] if url else [], **connection), [query], plain=False)
+    from pg8000.exceptions import DatabaseError
+
+    from deploy.tools.cli.sql_client import Client
+
+    target, latest = find_target([url] if url else [], **connection), f"ORDER BY position DESC LIMIT {limit}"
+    # DDL is rare, so a search for it without a lower bound could read the whole journal.
+    with Client(target) as client:
+        try:
+            positions = client.run(f"SELECT position FROM sys.journal {latest}")
+        except DatabaseError as error:
+            raise CommandError(error.args[0]["M"], "Check the node with `boreal status`, and the role in -U.") from None
+    recent = f"WHERE position >= {int(positions[-1][0]) if len(positions) == limit else 0} {latest}"
+    commit = "committed_at, txid, username"
+    query = f"""
+        SELECT {commit}, operation, "schema", name, key FROM (
+            (SELECT position, {commit}, operation || ' ' || kind AS operation, "schema", name, NULL AS key
+                FROM sys.schema_changes {recent})
+            UNION ALL (SELECT position, {commit}, operation, "schema", "table", key FROM sys.journal {recent})
+        ) AS changes {latest}"""
+    run_statements(target, [query], plain=False)
 
 
 @history.command()
@@ -62,6 +87,7 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
 @directory_option(
     "--data", help="Directory of a running node, of a member that is not a witness, or of a local cluster."
 )
+@cluster_option
 @click.option("--expire-slots", is_flag=True, help="Invalidate the slots and webhooks that need older changes.")
 @click.option(
     "--expire-backups",
@@ -87,6 +113,7 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
 def erase(
     before: str | None,
     data: Path | None,
+    cluster: str | None,
     expire_slots: bool,
     expire_backups: bool,
     targets: tuple[str, ...],
@@ -104,7 +131,8 @@ def erase(
     """
     from deploy.server.backup.listing import exact_time
 
-    directory = admin_directory(data or running_directory() or NODE_DIRECTORY)
+    become_account(directory := node_directory(data, cluster))
+    directory = admin_directory(directory)
     before_us = _parse_time(before) if before is not None else 0
     losses = [f"erase all history before {before}"] if before_us else []
     losses += ["invalidate the slots that need it"] * expire_slots + ["delete earlier restore points"] * expire_backups

@@ -1,4 +1,4 @@
-"""The `boreal hosts` commands."""
+"""The `boreal fleet` commands that reach the hosts of an inventory over SSH."""
 
 from __future__ import annotations
 
@@ -41,6 +41,7 @@ def _connect(file: Path, package: Path | None = None) -> Rollout:
     from deploy.hosts.package import build
     from deploy.hosts.rollout import Rollout
 
+    require_linux("`boreal fleet deploy`")
     inventory, kept, keep = read_inventory(file), state_directory(file), click.get_current_context().with_resource
     sockets = Path(keep(tempfile.TemporaryDirectory(prefix="boreal-ssh-")))
 
@@ -127,6 +128,7 @@ def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
     """
     from deploy.hosts.package import build
 
+    require_linux("`boreal fleet deploy`")
     click.echo(build(directory, further))
 
 
@@ -134,7 +136,7 @@ def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
 @_inventory
 @json_option
 def hosts_status(inventory: Path, as_json: bool) -> None:
-    """Show what `boreal fleet status` shows on the first host that answers.
+    """Show what `boreal status` shows on the first host that answers.
 
     Exit status: 0 if any one host may be stopped; 1 otherwise.
     """

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import importlib
 import json
 import os
-import re
 import signal
 import sys
 import time
@@ -18,27 +18,23 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
-import msgspec
 import sdnotify
-from click.core import ParameterSource
 
 from deploy import VERSION, commit
 from deploy.server import config as configuration
 from deploy.server import logs
-from deploy.server.admin.api import NoNode, fetch_node_state, keep_awake
-from deploy.server.data_directory import DEMO_PREFIX, holder, wait_until_free
+from deploy.server.data_directory import DEMO_PREFIX
 from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.server.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
 from deploy.tools.cli.access_keys import access_key
+from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
 from deploy.tools.cli.branch import branch
-from deploy.tools.cli.cluster import cert, cluster, member, storage, token
 from deploy.tools.cli.debug import debug
-from deploy.tools.cli.discovery import admin_directory, running_directory
+from deploy.tools.cli.discovery import NODE_DIRECTORY, admin_directory, node_directory
 from deploy.tools.cli.errors import (
     CommandError,
-    NumberRange,
     errors_as_json,
     exit_on_sigterm,
     explain,
@@ -51,17 +47,23 @@ from deploy.tools.cli.history import history
 from deploy.tools.cli.hosts import hosts
 from deploy.tools.cli.import_command import import_database
 from deploy.tools.cli.key import key as key_commands
+from deploy.tools.cli.load import load
 from deploy.tools.cli.mcp import mcp
-from deploy.tools.cli.options import directory_option, file_option, json_option, option, seconds_option
+from deploy.tools.cli.node import member, storage
+from deploy.tools.cli.options import file_option, json_option, option
+from deploy.tools.cli.remembered import recall, remember
+from deploy.tools.cli.sandbox import sandbox
 from deploy.tools.cli.serve import serve
-from deploy.tools.cli.service import service
+from deploy.tools.cli.service import cluster, service
 from deploy.tools.cli.sql import sql
+from deploy.tools.cli.status import status as status_command
+from deploy.tools.cli.status import stop as stop_command
+from deploy.tools.cli.stream import stream
 from deploy.tools.cli.undo import undo
 from deploy.tools.cli.usage import usage
 from journal.errors import BorealError, NodeFatal
 
 if TYPE_CHECKING:
-    from deploy.server.monitoring.status import NodeStatus
     from deploy.server.node.server import Node
 
 KEY_RETRY_SECONDS = 10.0
@@ -69,12 +71,9 @@ Prepare = Callable[["Node"], Awaitable[str]]
 """Runs once the node has started, and returns the text to print after the ready line."""
 
 SECTIONS = {
-    "Run a database": ("demo", "start", "drain", "cluster"),
-    "Work with data": ("sql", "history", "undo", "branch", "import", "export", "mcp"),
-    "Monitor and troubleshoot": ("status", "usage", "verify", "debug"),
-    "Deploy and back up": ("hosts", "member", "storage", "backup", "restore"),
-    "Run serverless clusters": ("serve", "service", "fleet"),
-    "Manage credentials and encryption": ("cert", "token", "access-key", "key"),
+    "Run a node or a fleet": ("demo", "start", "serve", "status", "stop"),
+    "Use a database": ("cluster", "sql", "stream", "load", "data", "mcp"),
+    "Administer and test": ("fleet", "node", "auth", "service", "sandbox"),
 }
 """The commands under each heading of the help."""
 
@@ -84,18 +83,10 @@ class _Commands(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write each section, with summaries that are wrapped instead of cut off."""
-        width = max(map(len, self.commands))
+        width = max(len(name) for names in SECTIONS.values() for name in names)
         for heading, names in SECTIONS.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), self.commands[name].get_short_help_str(120)) for name in names])
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return the command, or None. Raise UsageError for a synonym, since click suggests only similar spellings."""
-        if cmd_name in ("stop", "shutdown") and not ctx.resilient_parsing:
-            ctx.fail(
-                f"No such command '{cmd_name}'. To stop a node, run `boreal drain`, or press Ctrl-C where it runs."
-            )
-        return super().get_command(ctx, cmd_name)
 
 
 def _show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
@@ -143,11 +134,11 @@ _http_port = click.option(
 @click.option("--workers", type=int, hidden=True)
 @click.option("--kms-key", metavar="URI", help="Encrypt the data directory with this AWS KMS, Vault or file key.")
 @file_option("--config", "config_file", help="TOML configuration file.")
-def start(config_file: Path | None, **flags: Any) -> None:
+def start(**given: Any) -> None:
     """Start a node in the foreground.
 
     SIGTERM or Ctrl-C stops the node after its open transactions have finished. SIGHUP reloads certificates and access
-    rules.
+    rules. Without --config and encryption, the data directory remembers these options for the next start.
 
     \b
     Exit status:
@@ -158,7 +149,15 @@ def start(config_file: Path | None, **flags: Any) -> None:
       4  another failure; start the node again
       5  the KMS key is inaccessible; start the node again when it is back
     """
-    _serve(configuration.load(config_file, os.environ, flags))
+    options = recall(given, str(NODE_DIRECTORY))
+    config = configuration.load(given["config_file"], os.environ, options | {"config_file": None})
+
+    async def prepare(_: Node) -> str:
+        if not config.encryption.kms_key:  # the next start could not read the file before it has unlocked the directory
+            remember(options, Path(config.node.data_directory))
+        return ""
+
+    _serve(config, prepare)
 
 
 @main.command()
@@ -316,11 +315,10 @@ def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *
     return f"{state}: psql -h {config.ports.pg_host} -p {pg_port} -U postgres postgres   ({http})"
 
 
-@main.command()
+@click.command()
 @option(
     "--data",
     "data_directory",
-    default="./boreal-data",
     metavar="DIR",
     help="Data directory of a stopped node or, with --cluster, of a running member.",
 )
@@ -336,7 +334,7 @@ def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *
 )
 @json_option
 def verify(
-    data_directory: str, cluster: bool, address: str | None, key: Path | None, tables: bool, as_json: bool
+    data_directory: str | None, cluster: bool, address: str | None, key: Path | None, tables: bool, as_json: bool
 ) -> None:
     """Check a stopped node or a running cluster for corruption.
 
@@ -350,9 +348,10 @@ def verify(
 
     if ((address or tables) and not cluster) or (key and not address):
         raise click.UsageError("--backup and --tables require --cluster, and --key requires --backup")
-    directory = Path(data_directory)
     report: Report | RangesReport
     with errors_as_json(as_json, {"ok": False}), exit_on_sigterm():
+        directory = node_directory(data_directory)
+        directory = admin_directory(directory) if cluster else directory
         unlock_for_command(directory)
         if cluster:
             from deploy.server.backup.verify_cluster import verify_cluster
@@ -367,107 +366,42 @@ def verify(
     sys.exit(0 if report.ok else 1)
 
 
-@main.command()
-@option(
-    "--url",
-    default="http://127.0.0.1:8433",
-    metavar="URL",
-    help="The node's HTTP listener. For a remote node, use https://ROLE@HOST:PORT and put the password in PGPASSWORD.",
+def _add_alias(group: click.Group, command: click.Command, name: str | None = None) -> None:
+    """Let a group accept a command under the name that release 0.1 gave it, without listing it in the help."""
+    alias = copy.copy(command)
+    alias.hidden = True
+    group.add_command(alias, name)
+
+
+_GROUPS = (
+    click.Group(
+        "data",
+        [backup, branch, export, history, import_database, restore, undo, usage, verify],
+        help="Back up, restore, import, export and check data, and show or undo its changes.",
+    ),
+    click.Group("node", [debug, member, storage], help="Diagnose a node, and manage members and storage nodes."),
+    click.Group("auth", [access_key, cert, key_commands, token], help="Manage credentials and encryption keys."),
 )
-@click.option(
-    "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
-)
-@directory_option("--data", help="Directory of a local node or cluster, instead of --url.")
-@json_option
-def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
-    """Show the status of a running node.
-
-    Without --url or --data, the command uses the node in ./boreal-data or the cluster in ./boreal-cluster, if one is
-    running.
-
-    Exit status: 0 if the node is ready; 1 if it is not ready or cannot be reached.
-    """
-    from deploy.server.monitoring.status import render
-    from deploy.server.text_tables import show
-
-    has_url = click.get_current_context().get_parameter_source("url") is not ParameterSource.DEFAULT
-    with errors_as_json(as_json, {"ready": False}):
-        if data is None and not has_url:
-            data = running_directory()
-        report = _fetch_status(url, ca) if data is None else _local_status(admin_directory(data))
-    if as_json:
-        click.echo(msgspec.json.encode(report))
-    else:
-        show(render(report))
-    sys.exit(0 if report.ready else EXIT_ERROR)
-
-
-def _local_status(directory: Path) -> NodeStatus:
-    """Fetch the status of the node in a data directory through its admin API. Raise ControlError on failure."""
-    from deploy.server.debug.node_state import Picture
-
-    with keep_awake(directory):
-        return msgspec.json.decode(fetch_node_state(directory), type=Picture).status
-
-
-def _fetch_status(url: str, ca: str | None) -> NodeStatus:
-    """Fetch a node's status from a URL that the user typed. Raise CommandError on failure."""
-    from urllib.error import HTTPError
-
-    from deploy.server.monitoring.status import fetch_status
-
-    shown = re.sub(r"(//[^:/]*):.*@", r"\1@", url)  # without the password
-    port_hint = "Set --url to the node's HTTP listener, such as http://127.0.0.1:8433."
-    if not url.startswith(("http://", "https://")):
-        raise CommandError(f"{shown} is not an HTTP URL", port_hint)
-    try:
-        if ca is not None:
-            Path(ca).open().close()  # the TLS library would not say which file it cannot read
-        return fetch_status(url, ca_file=ca)
-    except HTTPError as error:
-        is_login = error.code in (401, 403)
-        login_hint = "Use https://ROLE@HOST:PORT with a role in pg_monitor, and put its password in PGPASSWORD."
-        raise CommandError(
-            f"{shown} responded with {error.code} {error.reason}", login_hint if is_login else port_hint
-        ) from None
-    except OSError as error:
-        raise CommandError(f"could not get the status of {shown}: {error}") from error
-    except ValueError:
-        raise CommandError(f"{shown} is not the address of a Boreal node's HTTP listener", port_hint) from None
-
-
-@main.command()
-@option("--data", "data_directory", default="./boreal-data", metavar="DIR", help="Data directory of the node.")
-@seconds_option(
-    "--timeout", "seconds_max", type=NumberRange(0, 86_400), default=60.0, help="How long to wait for the node to stop."
-)
-@json_option
-def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
-    """Stop a running node after its open transactions have finished.
-
-    Sends SIGTERM to the node that uses the data directory and waits for it to exit. Unlike `boreal sql` and
-    `boreal status`, the command does not look for a node elsewhere.
-
-    Exit status: 0 if the node has stopped; 1 if no node is running or it did not stop in time.
-    """
-    directory = Path(data_directory)
-    fields: dict[str, object] = {"stopped": False, "process": None}
-    with errors_as_json(as_json, fields):
-        fields["process"] = process = holder(directory)
-        if process is None:
-            raise NoNode(directory)
-        os.kill(process, signal.SIGTERM)
-        if not wait_until_free(directory, seconds_max):
-            raise CommandError(
-                f"process {process} did not stop within {seconds_max:g} s",
-                "Check the node's log, or run the command again with a longer --timeout.",
-            )
-    click.echo(json.dumps({**fields, "stopped": True}) if as_json else f"process {process} has drained and stopped")
-
-
 for _command in (
-    access_key, backup, branch, restore, cert, cluster, debug, export, history, hosts, import_database, key_commands,
-    mcp, member, storage, serve, fleet, service, sql, token, undo, usage,
-):  # fmt: skip
+    *_GROUPS,
+    cluster,
+    fleet,
+    load,
+    mcp,
+    sandbox,
+    serve,
+    service,
+    sql,
+    status_command,
+    stop_command,
+    stream,
+):
     main.add_command(_command)
+for _name in ("check", "deploy", "logs", "package", "upgrade"):
+    fleet.add_command(hosts.commands[_name])
+for _command in (hosts, *(each for group in _GROUPS for each in group.commands.values())):
+    _add_alias(main, _command)
+for _command in (*sandbox.commands.values(), stop_command):
+    _add_alias(cluster, _command)
+_add_alias(main, stop_command, "drain")
 report_errors(main)

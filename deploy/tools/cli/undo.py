@@ -1,4 +1,4 @@
-"""The `boreal undo` command."""
+"""The `boreal data undo` command."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ class _Txid(click.IntRange):
 @click.option("--dry-run", is_flag=True, help="Print all statements, and change nothing.")
 @connection_options
 def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any) -> None:
-    """Reverse a committed transaction.
+    """Reverse a committed transaction, including DROP TABLE and TRUNCATE.
 
     \b
       boreal sql -c "SELECT DISTINCT txid, username FROM sys.journal WHERE \\"table\\" = 'account'"
-      boreal undo 1841234567890123777
+      boreal data undo 1841234567890123777
 
     The command prints the statements that reverse the transaction, asks for confirmation, and runs them in one
     transaction. It changes nothing if any of the rows has changed since, even while it waits for the answer. It finds
@@ -62,6 +62,8 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
                 client.run(statement)
             [[own]] = client.run("SELECT pg_catalog.txid_current()")
             client.run("COMMIT")
+            for notice in client.notices:
+                click.echo(f"Note: {_printable(notice[b'M'].decode())}", err=True)
         except DatabaseError as error:
             fields = error.args[0]
             lines = [f"{fields['C']}: {fields['M']}", *fields.get("D", "").splitlines()]

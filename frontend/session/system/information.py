@@ -21,6 +21,7 @@ from frontend.evaluation.system_information import (
     LockRow,
     NameMappingRow,
     NodeActivity,
+    PasswordUse,
     PreparedStatementRow,
     SessionRow,
     SettingRow,
@@ -46,7 +47,7 @@ from frontend.sql.compiler.triggers import NO_ACTION
 from frontend.sql.ddl.sequence_allocator import state_key
 from frontend.sql.ddl.table_parts.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
-from frontend.stream.journal_table import JournalScan
+from frontend.stream.journal_table import JournalScan, SchemaChangeScan
 from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.messages import emit_message, queue_notification
@@ -152,15 +153,16 @@ class SessionInformation:
         return self._client.services.backend.history.commit_ts(position)
 
     def changes(
-        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
+        self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool, is_ddl: bool = False
     ) -> Iterator[list[tuple[Any, ...]]]:
-        """Return the rows of sys.journal, in batches."""
+        """Return the rows of sys.journal or sys.schema_changes, in batches."""
         client = self._client
         transaction = client.block.current()
         if transaction.serializable:
             transaction.reads.ranges.append(ALL_TABLES)
         first, last = self.journal_span(wanted, client.block.settle(transaction.snapshot))
-        history = JournalScan(client.view, self.journal_records, client.context, wanted, columns)
+        scan = SchemaChangeScan if is_ddl else JournalScan
+        history = scan(client.view, self.journal_records, client.context, wanted, columns)
         return history.batches(first, last, is_reversed=is_reversed)
 
     def undo_statements(self, txid: int) -> Steps[list[str]]:
@@ -373,6 +375,10 @@ class SessionInformation:
                 without_unit(definition.default, unit),
                 without_unit(settings.reset_value(lowered), unit),
             )
+
+    def password_use(self, role: str) -> PasswordUse:
+        """Return what logins would do with a password that SQL sets for a role."""
+        return self._client.services.options.password_use(role)
 
     def access_rules(self) -> Iterator[AccessRuleRow]:
         """Return the rows of pg_hba_file_rules from the current contents of the file."""

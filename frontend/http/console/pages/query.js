@@ -10,6 +10,7 @@ import { Results } from "../query/results.js";
 import { TimeTravel, asOfClause } from "../query/time_travel.js";
 import { inNewSession, isStrict } from "../server.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { showTable } from "./tables.js";
 
 const ROWS_MAX = 100_000;
 const RECENT_MAX = 50;
@@ -98,7 +99,7 @@ export function QueryPage({ account, hidden }) {
   }
 
   function cancel() {
-    if (!isStrict) return session.connection?.cancel();
+    if (!isStrict(account)) return session.connection?.cancel();
     const hint = "The profile dsql-strict ignores cancel requests, so the console ended the session.";
     session.connection?.close(failure({ code: "57014", message: "the statement was canceled", hint }));
   }
@@ -115,7 +116,7 @@ export function QueryPage({ account, hidden }) {
   return html`
     <div class="query" hidden=${hidden}>
       <h1 class="unseen">Query</h1>
-      <${ObjectTree} objects=${objects} onPreview=${(sql) => run("run", { sql })} />
+      <${ObjectTree} objects=${objects} onChoose=${showTable} onPreview=${(sql) => run("run", { sql })} />
       <div class="workspace">
         <div class="toolbar">
           <button class="primary" aria-disabled=${isRunning} title="${MODIFIER}+Enter" onClick=${() => run("run")}>
@@ -131,7 +132,8 @@ export function QueryPage({ account, hidden }) {
             <${Badge} tone="warning">${status === "E" ? "Failed transaction" : "In transaction"}<//>
             ${status === "T" && html`<button onClick=${() => run("run", { sql: "COMMIT" })}>Commit</button>`}
             <button onClick=${() => run("run", { sql: "ROLLBACK" })}>Roll back</button>`}
-          ${!isStrict && !inTransaction && html`<${TimeTravel} account=${account} asOf=${asOf} onChange=${travel} />`}
+          ${!isStrict(account) && !inTransaction && html`
+            <${TimeTravel} account=${account} asOf=${asOf} onChange=${travel} />`}
         </div>
         <div class="editor" ref=${host}></div>
         <section class="results" aria-label="Result" aria-busy=${isRunning}>

@@ -66,6 +66,7 @@ class Fleet:
             lines = [f"{name} = {msgspec.json.encode(value).decode()}\n" for name, value in own.items()]
             self.config(number).write_text("".join(lines))
         self.faults = FleetFaults(hosts)
+        self.faults.reset()
         self.faults.set_wan(parse_wan(wan, region_count) if wan else SMALL_WAN)
         boreal("fleet", "init", "--config", self.config(0))
         self._key = (self.data(0) / "fleet.key").read_bytes()
@@ -139,8 +140,9 @@ class Fleet:
 
     def status(self) -> FleetStatus:
         while True:
-            with contextlib.suppress(Unavailable):  # the handshake times out on a busy machine
-                return ask(self.data(min(self.services)), STATUS, True)
+            # The handshake times out on a busy machine, and Playwright may occupy this thread's event loop.
+            with contextlib.suppress(Unavailable), ThreadPoolExecutor(1) as thread:
+                return thread.submit(ask, self.data(min(self.services)), STATUS, True).result()
             time.sleep(0.2)
 
     def settle(self) -> None:

@@ -165,7 +165,22 @@ def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.Mo
         discovery.local()
     Path("run").mkdir()
     Path("run/.s.PGSQL.7").touch()
+    assert discovery.local().port == server.port
+    Path("boreal-data").unlink()
     assert discovery.local().port == 7
+
+
+def test_a_demo_is_found_only_on_the_default_port_and_without_a_database_here(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    (demo := tmp_path / "boreal-demo-1").symlink_to(server.data)
+    assert discovery.node_directory(None) == Path("boreal-data")
+    monkeypatch.setattr(Target, "port", server.port)
+    assert discovery.node_directory(None) == demo
+    Path("boreal-data").mkdir()
+    assert discovery.node_directory(None) == Path("boreal-data")
 
 
 def test_the_check_of_a_guessed_port_prints_nothing(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
