@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 import shutil
 import socket
 import time
@@ -36,6 +37,7 @@ from deploy.control.service.api import Calls
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
@@ -287,7 +289,9 @@ class FleetHost:
         hosts = await asyncio.gather(*[self._host_status(each, problems) for each in ordered])
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
         awake = sorted({key for presence in links.present.values() for key in presence.demanded})
-        return FleetStatus(hosts, list(state.placements.values()), awake, problems + self._problems())
+        names = {key: f"{key} ({each.tags[NAME_TAG]})" for key, each in state.clusters.items() if NAME_TAG in each.tags}
+        problems += [re.sub(r"\w+", lambda word: names.get(word[0], word[0]), each) for each in self._problems()]
+        return FleetStatus(hosts, list(state.placements.values()), awake, problems)
 
     def _problems(self) -> list[str]:
         """Return the problems that follow from the state and the presences."""
