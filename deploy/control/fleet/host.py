@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import re
 import shutil
 import socket
 import time
@@ -37,7 +36,6 @@ from deploy.control.service.api import Calls
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
-from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
@@ -289,11 +287,11 @@ class FleetHost:
         hosts = await asyncio.gather(*[self._host_status(each, problems) for each in ordered])
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
         awake = sorted({key for presence in links.present.values() for key in presence.demanded})
-        names = {key: f"{key} ({each.tags[NAME_TAG]})" for key, each in state.clusters.items() if NAME_TAG in each.tags}
-        problems += [re.sub(r"\w+", lambda word: names.get(word[0], word[0]), each) for each in self._problems()]
-        return FleetStatus(hosts, list(state.placements.values()), awake, problems)
+        return FleetStatus(
+            hosts, list(state.placements.values()), awake, problems + self._problems(names_clusters=True)
+        )
 
-    def _problems(self) -> list[str]:
+    def _problems(self, *, names_clusters: bool = False) -> list[str]:
         """Return the problems that follow from the state and the presences."""
         state, links, problems = self._state, self._links, []
         # Any tenant can revoke its key, which must not keep the fleet from being upgraded.
@@ -324,7 +322,10 @@ class FleetHost:
             (moving, "members have yet to move"),
             (outdated, "the new release has yet to run"),
         ):
-            if keys:
+            if keys and not names_clusters:
+                system = ", counting its system cluster" if SYSTEM in keys else ""
+                problems.append(f"{what} in {len(keys)} of the fleet's clusters{system}")
+            elif keys:
                 more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
                 problems.append(f"{what} in cluster {', '.join(keys[:_LISTED_MAX])}{more}")
         return problems
