@@ -36,6 +36,7 @@ from deploy.control.service.api import Calls
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
@@ -291,6 +292,10 @@ class FleetHost:
             hosts, list(state.placements.values()), awake, problems + self._problems(names_clusters=True)
         )
 
+    def _label(self, key: str) -> str:
+        name = key != SYSTEM and self._state.clusters[key].tags.get(NAME_TAG)
+        return f"{key} ({name})" if name else key
+
     def _problems(self, *, names_clusters: bool = False) -> list[str]:
         """Return the problems that follow from the state and the presences."""
         state, links, problems = self._state, self._links, []
@@ -327,7 +332,7 @@ class FleetHost:
                 problems.append(f"{what} in {len(keys)} of the fleet's clusters{system}")
             elif keys:
                 more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
-                problems.append(f"{what} in cluster {', '.join(keys[:_LISTED_MAX])}{more}")
+                problems.append(f"{what} in cluster {', '.join(map(self._label, keys[:_LISTED_MAX]))}{more}")
         return problems
 
 

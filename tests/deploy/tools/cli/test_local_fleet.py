@@ -76,7 +76,7 @@ def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
         boreal("sandbox kill east")
         write(1)
         wait_until(lambda: states() == {"east": "silent", "ohio": "up", "west": "up"})
-        assert "shop" in boreal("status", 1)
+        assert "(shop)" in boreal("status", 1)
         assert "witness" in boreal("status shop", 1)
         assert '{"id": 1}' in boreal("data history --cluster shop")
         both = f"{BOREAL} sql shop --plain 'TABLE t' && {BOREAL} data backup b --cluster shop"
