@@ -43,7 +43,8 @@ export function usePolling(load, dependencies, intervalMs = null) {
   return { ...state, reload: () => setRound((round) => round + 1) };
 }
 
-const isRefusal = (error) => /^(28|AccessDenied|UnrecognizedClient)/.test(error?.code) || /access denied/.test(error?.message);
+const isRefusal = (error) =>
+  /^(28|AccessDenied|UnrecognizedClient)/.test(error?.code) || /access denied/.test(error?.message);
 
 /** Return {run, isBusy, error} for an action of the user. `run(work)` calls `work` unless it is already running. */
 export function useAction() {
