@@ -375,6 +375,7 @@ class StartupHandler(asyncio.Protocol):
         settings = dict(messages.parse_options(parameters.pop("options", "")))
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
         if cluster_id:
+            settings.pop("connect_timeout", None)  # It is in the cluster's URL for libpq, and asyncpg passes it on.
             for name in CLUSTER_ID_OPTIONS:
                 if settings.pop(name, cluster_id) != cluster_id:
                     raise messages.protocol_violation(

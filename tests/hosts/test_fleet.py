@@ -6,6 +6,7 @@ Method: six hosts with systemd (`tests.hosts.machines`), whose network this proc
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import shlex
@@ -18,6 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import asyncpg
 import boto3
 import msgspec
 import psutil
@@ -134,7 +136,9 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
     directory.mkdir(exist_ok=True)
 
     def with_dns(host: str, *arguments: Any, **options: Any) -> Any:
-        return resolve(ADDRESSES["west1"] if host.startswith("api.dsql.") else host, *arguments, **options)
+        names = [hosts[0] for region, hosts in REGIONS.items() if f".dsql.{region}." in host]
+        address = ADDRESSES["west1" if host.startswith("api.") else names[0]] if names else host
+        return resolve(address, *arguments, **options)
 
     with contextlib.closing(Machines(directory, ADDRESSES)) as machines, pytest.MonkeyPatch.context() as patch:
         made = Operator(machines, tmp_path_factory.mktemp("operator"))
@@ -162,6 +166,31 @@ def test_deploy(operator: Operator) -> None:
     assert key.stat().st_mode & 0o777 == 0o600
     assert "Boreal is ready" in (logs := operator.hosts("logs", "--lines=2000"))
     assert key.read_text().strip() not in logs + "".join(file.read_text() for file in operator.kept.iterdir())
+
+
+def test_the_printed_url_survives_a_silent_region(operator: Operator) -> None:
+    url = operator.by_name["east1"].run("boreal cluster create shop --multi-region").split()[-1]
+
+    async def create_table() -> None:
+        session = await asyncpg.connect(url)
+        await session.execute("CREATE TABLE t (address inet)")
+        await session.close()
+
+    asyncio.run(create_table())
+    operator.settle()
+    with fault(operator, "freeze", [operator.by_name[name] for name in REGIONS[EAST]]):
+        began, found = time.monotonic(), None
+        while not found:
+            with contextlib.suppress(
+                psycopg.OperationalError
+            ):  # A slow machine may exceed the timeout in both regions.
+                found = run(Route("", url, OHIO), "INSERT INTO t VALUES (inet_server_addr()) RETURNING host(address)")
+        print(f"a new connection wrote after {time.monotonic() - began:.0f} s")
+        assert found == [(ADDRESSES["ohio1"],)]
+        assert "connect_timeout=" in url
+    operator.settle()
+    assert ADDRESSES["ohio1"] in operator.by_name["west1"].run("boreal sql shop -c 'TABLE t'")
+    operator.by_name["west1"].run("boreal cluster delete shop --force")
 
 
 def test_the_first_host_is_wiped_and_a_backup_is_restored(operator: Operator) -> None:

@@ -37,6 +37,8 @@ PAGE_LENGTH = 100
 TOKEN_SECONDS = 900
 URL_HOSTS_MAX = 3
 """How many hosts of each region a URL lists."""
+CONNECT_SECONDS_MAX = 10
+"""How long libpq waits for a silent host before it tries the next. That is JDBC's default; its own is no limit."""
 
 Group = list[Cluster]
 """The clusters that share a journal."""
@@ -316,8 +318,9 @@ class NamedClusters:
             user = f"{user}.{first.identifier}"
         places = list(dict.fromkeys(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for _, host, port in hosts))
         secret, tail = quote(password, safe=""), f"/postgres?sslmode={'disable' if is_local else 'require'}"
+        timeout = "" if is_local or len(hosts) == 1 else f"&connect_timeout={CONNECT_SECONDS_MAX}"
         return {
-            "url": f"postgresql://{user}:{secret}@{','.join(places)}{tail}",
+            "url": f"postgresql://{user}:{secret}@{','.join(places)}{tail}{timeout}",
             "singleHostUrl": f"postgresql://{user}:{secret}@{places[0]}{tail}",
             "jdbcUrl": f"jdbc:postgresql://{','.join(places)}{tail}&user={user}&password={secret}",
             "expiresInSeconds": TOKEN_SECONDS if verifier is None else None,

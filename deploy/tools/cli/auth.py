@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
@@ -12,9 +11,6 @@ from click.core import ParameterSource
 from deploy.tools.cli.access_keys import key_from_environment
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.options import directory_option, file_option, option
-
-if TYPE_CHECKING:
-    pass
 
 DAYS_MAX = 36_500
 
