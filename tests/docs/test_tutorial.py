@@ -23,7 +23,13 @@ TUTORIAL = "docs/tutorial"
 
 
 @pytest.mark.parametrize(
-    "name", ["README.md", f"{TUTORIAL}/first-node.md", f"{TUTORIAL}/failover.md", f"{TUTORIAL}/history-and-cdc.md"]
+    "name",
+    [
+        "README.md",
+        f"{TUTORIAL}/first-node.md",
+        pytest.param(f"{TUTORIAL}/failover.md", marks=pytest.mark.release),
+        f"{TUTORIAL}/history-and-cdc.md",
+    ],
 )
 def test_commands_print_what_the_page_shows(name: str, tmp_path: Path) -> None:
     page = (ROOT / name).read_text("utf-8")
