@@ -94,7 +94,7 @@ MINUTES := 30
 fuzz: $(VENV)/.test-ready
 	$(BIN)/python -m tests.fuzz --minutes $(MINUTES) $(TESTS)
 
-# Test installation, upgrade and replacement on hosts with systemd and sshd (docs/guides/fleet.md). This needs
+# Test installation, upgrade and replacement on hosts with systemd and sshd (docs/guides/install.md). This needs
 # root and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.
 hosts: $(VENV)/.release-ready
 	$(BIN)/python -m pytest -m release tests/hosts

@@ -10,7 +10,7 @@
 #     docker compose down --volumes                        # deletes the data and the certificates
 #
 # Members authenticate each other with certificates. Each node can read only its own key, and none can read the CA's.
-# Clients need a password and TLS. To run on separate machines, see docs/guides/fleet.md.
+# Clients need a password and TLS. To run on separate machines, see docs/guides/install.md.
 
 name: boreal
 

@@ -27,36 +27,29 @@ nav:
   - Guides:
       - docs/guides/install.md
       - docs/guides/serve.md
-      - docs/guides/isolation.md
       - docs/guides/fleet.md
       - docs/guides/deploy.md
-      - docs/guides/processes.md
-      - docs/guides/scale-out.md
-      - docs/guides/secure.md
-      - docs/guides/encryption.md
-      - docs/guides/erasure.md
-      - docs/guides/branches.md
-      - docs/guides/iam.md
-      - docs/guides/monitor.md
-      - docs/guides/disk-space.md
-      - docs/guides/usage.md
+      - docs/guides/connect.md
       - docs/guides/from-postgresql.md
-      - docs/guides/import.md
-      - docs/guides/backups.md
-      - docs/guides/lost-cluster.md
-      - docs/guides/old-images.md
-      - docs/guides/upgrade.md
-      - docs/guides/troubleshoot.md
-      - docs/guides/console.md
-      - docs/guides/http-sql.md
       - docs/guides/cdc.md
-      - docs/guides/kinesis.md
-      - docs/guides/logical-replication.md
       - docs/guides/history.md
       - docs/guides/as-of.md
+      - docs/guides/branches.md
+      - docs/guides/console.md
+      - docs/guides/http-sql.md
       - docs/guides/analytics.md
       - docs/guides/vectors.md
       - docs/guides/mcp.md
+      - docs/guides/backups.md
+      - docs/guides/monitor.md
+      - docs/guides/disk-space.md
+      - docs/guides/scale-out.md
+      - docs/guides/usage.md
+      - docs/guides/troubleshoot.md
+      - docs/guides/secure.md
+      - docs/guides/encryption.md
+      - docs/guides/erasure.md
+      - docs/guides/isolation.md
   - Concepts:
       - docs/concepts/transactions.md
       - docs/concepts/regions.md
@@ -88,6 +81,7 @@ nav:
       - docs/internals/failure-scenarios.md
       - docs/internals/experiments.md
       - docs/internals/capacity.md
+      - docs/internals/measurements.md
   - Project:
       - CHANGELOG.md
       - CONTRIBUTING.md

@@ -43,7 +43,7 @@ COMMANDS = {
         "More processes",
         "loadtest.scale processes",
         "`pgbench` runs on one node with 1, 2 and 4 processes. Each process has the same CPU quota, which stands for a "
-        "core. This method [can overstate their gain](../guides/processes.md).",
+        "core. This method [can overstate their gain](../guides/scale-out.md#more-cores-for-one-node).",
     ),
     "skew": Command(
         "A skewed load",

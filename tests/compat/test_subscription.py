@@ -139,9 +139,11 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
 
 
 def test_documented_example_works(pair: Pair) -> None:
-    """Run the CREATE PUBLICATION and CREATE SUBSCRIPTION statements from docs/guides/logical-replication.md."""
-    page = (Path(__file__).parent.parent.parent / "docs" / "guides" / "logical-replication.md").read_text("utf-8")
-    publish, subscribe = re.findall(r"^```sql\n(CREATE .*?;)\n```", page, re.MULTILINE | re.DOTALL)
+    """Run the CREATE PUBLICATION and CREATE SUBSCRIPTION statements from docs/guides/cdc.md."""
+    page = (Path(__file__).parent.parent.parent / "docs" / "guides" / "cdc.md").read_text("utf-8")
+    publish, subscribe = re.findall(
+        r"^```sql\n(CREATE (?:PUBLICATION|SUBSCRIPTION) .*?;)\n```", page, re.MULTILINE | re.DOTALL
+    )
     assert f"port={5433}" in subscribe
     pair.both("create table account (owner text primary key, balance numeric(10,2))")
     pair.ours.execute("insert into account values ('alice', 100), ('bob', 20)")

@@ -1,12 +1,13 @@
 """Records the README's failover as docs/failover.svg. Run `python -m tests.docs.record_failover` on an idle machine.
 
-Each line appears when the command printed it. Long lines are cut, and the server shows only its first line. A viewer
-without animation sees the final screen.
+Each line appears when the command printed it. Long lines are cut, the password is hidden, and the server shows only its
+first line. A viewer without animation sees the final screen.
 """
 
 from __future__ import annotations
 
 import html
+import re
 import tempfile
 import time
 from collections.abc import Iterator
@@ -31,7 +32,7 @@ def session(reader: Reader) -> Iterator[str]:
         process, lines = reader.spawn(command)
         processes.append(process)
         for line in lines:
-            yield line
+            yield re.sub(r":\w+@", ":PASSWORD@", line)
             if line.startswith("   4 s"):
                 yield f"$ {kill}    # in another terminal"
                 processes.append(reader.spawn(kill)[0])

@@ -245,7 +245,8 @@ def test_a_survivor_is_recovered_and_the_others_join_it(operator: Operator) -> N
     n2.power_off()
     n2.boot(operator.machines.base)
     n2.run(f"systemctl stop boreal; echo 'generation = 2' >> /{CONFIGURATION}")
-    [command] = code_blocks((ROOT / "docs/guides/lost-cluster.md").read_text("utf-8"), "sh")[1:]
+    blocks = code_blocks((ROOT / "docs/guides/backups.md").read_text("utf-8"), "sh")
+    [command] = [block for block in blocks if block.startswith("runuser")]
     assert "as the owner" in n2.run(f"! boreal node member recover --yes --config /{CONFIGURATION} 2>&1")
     assert "is the only voter" in n2.run(f"echo y | {command}")
     n2.run("systemctl start boreal")

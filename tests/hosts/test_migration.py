@@ -1,4 +1,4 @@
-"""Move the cluster of an older inventory into a fleet on the same hosts, following docs/guides/upgrade.md.
+"""Move the cluster of an older inventory into a fleet on the same hosts, following docs/guides/install.md.
 
 Method: the last build whose `boreal fleet deploy` deployed single clusters installs one on three hosts with systemd.
 """
@@ -46,7 +46,7 @@ def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
         operator.boreal("hosts", "deploy", new, "--yes", "--package", build(place / "packages"))
         assert n1.run("systemctl show boreal --property=MainPID") == before
         n1.run("boreal sql -c 'INSERT INTO t VALUES (DEFAULT); ALTER TABLE t OWNER TO app'")
-        page = (ROOT / "docs/guides/upgrade.md").read_text("utf-8")
+        page = (ROOT / "docs/guides/install.md").read_text("utf-8")
         [commands] = [block for block in code_blocks(page.replace("\n    ", "\n"), "sh") if "restore-cluster" in block]
         identifier = n1.run(commands).split()[-1]
         for machine in machines.all:

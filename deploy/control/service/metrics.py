@@ -80,7 +80,7 @@ class _Scrape:
 
     def __init__(self) -> None:
         kinds = {_AWAKE: "gauge", **dict.fromkeys(GAUGES, "gauge"), **COUNTERS}
-        self._families = {name: Metric(name, "See docs/guides/serve.md.", kind) for name, kind in kinds.items()}
+        self._families = {name: Metric(name, "See docs/guides/monitor.md.", kind) for name, kind in kinds.items()}
 
     def add(self, name: str, labels: dict[str, str], value: float) -> None:
         if family := self._families.get(name) or self._families.get(name.rpartition("_")[0]):

@@ -30,7 +30,7 @@ _yes = click.option("--yes", is_flag=True, help="Apply changes without asking fo
 def hosts() -> None:
     """Install and upgrade a fleet on your own hosts over SSH.
 
-    The hosts are described in one inventory file (see docs/guides/fleet.md).
+    The hosts are described in one inventory file (see docs/guides/install.md).
     """
     require_linux("`boreal hosts`")
 

@@ -88,7 +88,7 @@ def member_recover(config_file: Path, yes: bool) -> None:
     """Make a stopped member the only voter of a new cluster, after the majority has been lost for good.
 
     Transactions that had not reached this member are lost. A witness only completes its journal, which you can then
-    back up and restore. See docs/guides/lost-cluster.md.
+    back up and restore. See docs/guides/backups.md#lost-clusters.
     """
     from deploy.server.config import load
     from deploy.server.node.recovery import recover_member

@@ -1,4 +1,4 @@
-"""The printed URL works in six drivers, also after the loss of its first region, as docs/guides/fleet.md says.
+"""The printed URL works in six drivers, also after the loss of its first region, as docs/guides/connect.md says.
 
 Method: each driver inserts a row in a process without Boreal's variables, and prints the port that it has reached.
 HAProxy runs with the guide's configuration. The test needs Debian's haproxy and libpostgresql-jdbc-java.
@@ -73,7 +73,7 @@ def test_six_drivers_survive_a_region(tmp_path: Path) -> None:
         urls["node"] = urls["django"] = made["singleHostUrl"]
         assert {insert(*each) for each in urls.items()} == {east.pg_port}
 
-        guide = (Path(__file__).parents[4] / "docs/guides/fleet.md").read_text()
+        guide = (Path(__file__).parents[4] / "docs/guides/connect.md").read_text()
         [config] = re.findall(r"(?s)```haproxy\n(.*?)```", guide)
         for each in (east, ohio):
             place = f"127.0.0.1:{each.pg_port} port {urlsplit(each.api_url).port}"

@@ -55,7 +55,7 @@ def set_aside(fleet: Fleet) -> list[Path]:
 def back_up(kept: Path, target: Path) -> None:
     """Open a member's files with the guide's configuration, and back them up."""
     name = json.loads((kept / "cluster.json").read_text())["membership"]["own"]["name"]
-    config = (CHECKOUT / "docs/guides/old-images.md").read_text().split("```toml")[1].split("```")[0]
+    config = (CHECKOUT / "docs/guides/backups.md").read_text().split("# alone.toml, in the copy")[1].split("```")[0]
     config = config.replace("node-1", name).replace("7501", str(free_ports(1)[0]))
     (file := kept / "alone.toml").write_text(re.sub('= "(?=data|peer)', f'= "{kept}/', config))
     boreal("member", "recover", "--yes", "--config", file)
@@ -151,7 +151,7 @@ def test_the_only_copy_of_lost_commits_is_reported_and_kept(tmp_path: Path, is_c
         fleet.start(A)
         assert [fleet.run(number, cluster, ROWS) for number in HOSTS] == [[(2, 1000)]] * 3
         until(lambda: all(any(one.revoked_at for one in each.all()) for each in keys))
-        until(lambda: all("old-images.md" in each for each in fleet.status().problems))
+        until(lambda: all("backups.md#old-disk-images" in each for each in fleet.status().problems))
         status = boreal("fleet", "status", "--data", fleet.data(B), status=1)
         assert "commits that their clusters lack" in status
         assert ("changes that the fleet has lost" in status) == is_changed

@@ -412,7 +412,7 @@ def test_commands_follow_the_exported_variables(
         ("service", "get-cluster", "shop", "boreal cluster list"),
         ("service", "get-cluster-policy", name, "put-cluster-policy"),
         ("service", "put-cluster-policy", name, "lockout", "--allow-lockout"),
-        ("service", "put-cluster-policy", name, "misspelled", "iam.md"),
+        ("service", "put-cluster-policy", name, "misspelled", "connect.md"),
         ("token", "--role", "admin", "add --iam"),
         ("access-key", "create", "app", "--action", "dsql:DbConect", "did you mean dsql:DbConnect?"),
         ("access-key", "create", "app", "--data", "nonesuch", "there is no directory nonesuch"),
