@@ -36,7 +36,8 @@ def session(reader: Reader) -> Iterator[str]:
             if line.startswith("   4 s"):
                 yield f"$ {kill}    # in another terminal"
                 processes.append(reader.spawn(kill)[0])
-    assert [process.wait() for process in processes] == [0, 0, 0]
+    for process in processes:
+        assert process.wait() == 0, (process.args, process.communicate())
 
 
 def render(lines: list[tuple[float, str]]) -> str:
@@ -62,6 +63,8 @@ text{{font:13px Menlo,Consolas,monospace;white-space:pre;animation:{seconds:.1f}
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory, Reader(Path(directory)) as terminals:
-        began = time.monotonic()
-        recorded = [(time.monotonic() - began, line.rstrip()) for line in session(terminals)]
+        began, recorded = time.monotonic(), []
+        for printed in map(str.rstrip, session(terminals)):
+            print(printed)
+            recorded.append((time.monotonic() - began, printed))
     (ROOT / "docs/failover.svg").write_text(render(recorded), "utf-8")
