@@ -7,7 +7,9 @@ first line. A viewer without animation sees the final screen.
 from __future__ import annotations
 
 import html
+import itertools
 import re
+import signal
 import tempfile
 import time
 from collections.abc import Iterator
@@ -26,8 +28,8 @@ def session(reader: Reader) -> Iterator[str]:
     serve, kill = "boreal serve --regions us-east-1,us-east-2,us-west-2", "boreal sandbox kill us-east-1"
     yield f"$ {serve}"
     yield next(reader.spawn(serve)[1])
-    processes = []
-    for command in ("boreal cluster create shop --multi-region", "boreal load shop --seconds 10"):
+    processes, seconds_down = [], itertools.count(1)
+    for command in ("boreal cluster create shop --multi-region", "boreal load shop"):
         yield f"$ {command}"
         process, lines = reader.spawn(command)
         processes.append(process)
@@ -36,6 +38,9 @@ def session(reader: Reader) -> Iterator[str]:
             if line.startswith("   4 s"):
                 yield f"$ {kill}    # in another terminal"
                 processes.append(reader.spawn(kill)[0])
+            elif " s  unavailable" in line and next(seconds_down) == 4:
+                yield "^C"
+                process.send_signal(signal.SIGINT)
     for process in processes:
         assert process.wait() == 0, (process.args, process.communicate())
 
