@@ -144,12 +144,20 @@ class Registry:
         elif not cluster.placement:
             clusters, slots = with_peers(cluster)
             self.check_room(tuple(slots))
-            changes = self._place(clusters, slots)
+            changes = self._place(list(map(self._with_key_of_source, clusters)), slots)
         else:
             for peer in filter(None, map(self.get, cluster.peers)):
                 if peer.owner_verifier != cluster.owner_verifier:
                     changes["cluster", peer.identifier] = replace(peer, owner_verifier=cluster.owner_verifier)
         await self._control.commit(changes)
+
+    def _with_key_of_source(self, cluster: Cluster) -> Cluster:
+        """Give a new peer of a copy the KMS key that the source has in the same region."""
+        peers = self._state.clusters[cluster.source.identifier].peers if cluster.source else ()
+        for peer in filter(None, map(self.get, peers)):
+            if peer.region == cluster.region and peer.kms_key:
+                return replace(cluster, kms_key=peer.kms_key, is_customer_key=peer.is_customer_key)
+        return cluster
 
     def check_room(self, slots: tuple[Slot, ...]) -> None:
         """Raise ApiError unless a new journal could have these members now."""

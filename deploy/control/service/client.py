@@ -75,6 +75,7 @@ class ServiceClient:
     Attributes:
         api_ca_file: PEM file with the CAs for the API, if they differ from those for the clusters.
         other_pg_ports: The PostgreSQL ports of the other running hosts of a local fleet.
+        is_on_host: The service was found through its directory.
     """
 
     addresses: Addresses
@@ -82,6 +83,7 @@ class ServiceClient:
     secret: str = field(repr=False)
     api_ca_file: str = ""
     other_pg_ports: tuple[int, ...] = ()
+    is_on_host: bool = False
 
     @classmethod
     def find(cls, directory: Path | None) -> ServiceClient:
@@ -124,7 +126,7 @@ class ServiceClient:
         keys = AccessKeys(hosts[0] / ACCESS_KEYS_NAME).all()
         named = [key for key in keys if key.id == _variable("AWS_ACCESS_KEY_ID")]
         for key in named or [key for key in keys if key.revoked_at is None and {"*", "dsql:*"} & set(key.actions)]:
-            return cls(addresses, key.id, key.secret)._through(hosts)
+            return cls(addresses, key.id, key.secret, is_on_host=True)._through(hosts)
         create = shlex.join(["boreal", "auth", "access-key", "create", "NAME", "--data", str(directory)])
         raise ServiceError(f"{directory} has no access key for dsql:*", f"Create one with `{create}`.")
 
@@ -240,7 +242,10 @@ class ServiceClient:
             raise ValueError("the URL must start with http:// or https://")
         context = ssl.create_default_context(cafile=self.api_ca_file or self.addresses.ca_file or None)
         connection = http.client.HTTPSConnection(parts.netloc, timeout=SECONDS_MAX, context=context)
-        if connection.host.startswith("api.dsql.") and self.addresses.pg_address:  # it may have no DNS entry
+        if self.is_on_host:  # any other name may get the operator's certificate, whose CA is not known here
+            plain = socket.create_connection((connection.host, connection.port), SECONDS_MAX)
+            connection.sock = context.wrap_socket(plain, server_hostname="localhost")
+        elif connection.host.startswith("api.dsql.") and self.addresses.pg_address:  # it may have no DNS entry
             plain = socket.create_connection((self.addresses.pg_address, connection.port), SECONDS_MAX)
             connection.sock = context.wrap_socket(plain, server_hostname=connection.host)
         return connection

@@ -260,14 +260,18 @@ def new_identifier() -> str:
     return base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26]
 
 
+def default_recovery_days(profile: str) -> int:
+    """Return a new cluster's recovery period. DSQL's default is 0, but the journal keeps one day in any case."""
+    return 0 if profile == "dsql-strict" else 1
+
+
 def new_cluster(settings: ServiceSettings, account: str, now: float) -> Cluster:
     """Return the record of a new cluster with the service's defaults."""
     return Cluster(
         identifier=new_identifier(),
         account=account,
         created_at=round(now, 3),
-        # DSQL's default is 0, but the journal keeps one day in any case.
-        recovery_days=0 if settings.profile == "dsql-strict" else 1,
+        recovery_days=default_recovery_days(settings.profile),
         recoverable_since=math.floor(now),
         kms_key=settings.kms_key,
         region=settings.region if settings.fleet_host else "",

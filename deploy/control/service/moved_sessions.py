@@ -26,6 +26,7 @@ import msgspec
 from deploy.control.service.channel import MOVES_MAX, Move, Shed
 from deploy.server.node.server import Node
 from frontend.errors import SqlError
+from frontend.http.tunnel import Tunnel
 from frontend.offload.channel import Channel
 from frontend.session.protocol.saved_session import SavedSession, save_session, session_factory
 from frontend.wire.codec import messages
@@ -135,8 +136,7 @@ class _Detached(asyncio.Protocol):
 
     def close(self, last: bytes = b"") -> None:
         if not self.transport.is_closing():
-            if self._tls is not None:
-                self.transport.write(self._tls.encrypt(last) + self._tls.close_notify())
+            self.transport.write(last if self._tls is None else self._tls.encrypt(last) + self._tls.close_notify())
             self.transport.close()
             asyncio.get_running_loop().call_later(STEP_SECONDS_MAX, self.transport.abort)
 
@@ -224,7 +224,8 @@ class MovedSessions:
 
     def _leave(self, target: int, connection: PostgresConnection) -> None:
         link, transport = connection.channel, connection.transport
-        can_move = isinstance(link, _Link) or (isinstance(link, TlsChannel) and self.may_forward)
+        is_on_pg_port = connection.startup.server_address is not None and not isinstance(transport, Tunnel)
+        can_move = isinstance(link, _Link) or (is_on_pg_port and self.may_forward)
         saved = save_session(connection) if can_move else None
         encoded = msgspec.Raw(msgspec.msgpack.encode(saved))
         if saved is None or (unread := connection.detach()) is None:
@@ -236,7 +237,7 @@ class MovedSessions:
             departure = _Departure(Move(link.cancel_key, target), startup, encoded, link.received_bytes - len(unread))
             self._spawn(_return(_Detached(transport, None, unread), departure))
         else:
-            client = _Detached(transport, cast(TlsChannel, link), unread)
+            client = _Detached(transport, cast(TlsChannel | None, link), unread)
             departure = _Departure(Move(connection.cancel_key, target), startup, encoded)
             task = self._forwarded[client] = self._spawn(self._forward(client, departure))
             task.add_done_callback(lambda _: self._forwarded.pop(client))

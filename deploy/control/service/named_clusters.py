@@ -9,6 +9,7 @@ The owner's password is not stored. It is derived from the service's secret and 
 
 from __future__ import annotations
 
+import asyncio
 import re
 import secrets
 from collections.abc import Callable, Collection
@@ -18,7 +19,7 @@ from urllib.parse import quote
 from msgspec.structs import asdict, replace
 
 from deploy.control.service import model
-from deploy.control.service.clusters import Cluster
+from deploy.control.service.clusters import Cluster, default_recovery_days
 from deploy.control.service.model import ApiError, invalid
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.operations import CREATION_LOCK, Caller, Operations, Records, Response, is_retry, receipt_of
@@ -34,6 +35,8 @@ from frontend.wire.auth.sigv4 import create_token
 
 NAME_TAG = "Name"
 PAGE_LENGTH = 100
+MATCHES_MAX = 2
+"""How many clusters with the same name are examined. Checking thousands of policies would stall the router."""
 TOKEN_SECONDS = 900
 URL_HOSTS_MAX = 3
 """How many hosts of each region a URL lists."""
@@ -108,14 +111,14 @@ class NamedClusters:
         match request:
             case model.GetOverview():
                 is_operator = caller.may("GetFleet", self._settings.cluster_arn(DEFAULT_ACCOUNT, "*"))
-                listing = self._list(request, caller) | {"hasBackups": bool(self._settings.backup_target)}
+                listing = await self._list(request, caller) | {"hasBackups": bool(self._settings.backup_target)}
                 return await self._monitor.overview(listing, is_operator=is_operator)
             case model.GetClusterStatus(identifier):  # the status names tables, so GetCluster is not enough
                 group = self._find(identifier, "DbConnectAdmin", caller)
                 group.sort(key=lambda each: each.identifier != identifier)
                 return asdict(await self._monitor.cluster_report(group))
             case model.ListNamedClusters():
-                return self._list(request, caller)
+                return await self._list(request, caller)
             case model.GetNamedCluster():
                 return self._describe(self._find(request.name, "GetCluster", caller))
             case model.GetClusterUrl():
@@ -167,22 +170,24 @@ class NamedClusters:
             caller.require(action, self._settings.cluster_arn(caller.key.account, "*"))
             message = f"cluster {name} does not exist"
             raise ApiError("ResourceNotFoundException", message, resourceId=name, resourceType="cluster")
-        for group in groups:
+        for group in groups[:MATCHES_MAX]:
             self._require(group, action, caller)
         if len(groups) > 1:
-            identifiers = ", ".join(group[0].identifier for group in groups)
-            raise ApiError("ConflictException", f"{len(groups)} clusters are named {name}: use one of {identifiers}")
+            identifiers = " or ".join(group[0].identifier for group in groups[:MATCHES_MAX])
+            message = f"{len(groups)} clusters are named {name}: use an ID, such as {identifiers}"
+            raise ApiError("ConflictException", message)
         return groups[0]
 
-    def _list(self, request: model.ListNamedClusters, caller: Caller) -> Response:
+    async def _list(self, request: model.ListNamedClusters, caller: Caller) -> Response:
         caller.require("ListClusters", self._settings.cluster_arn(caller.key.account, "*"))
         firsts = {each.identifier: each for each in self._own(caller) if each.placement in ("", each.identifier)}
         found = sorted(identifier for identifier in firsts if identifier > (request.next_token or ""))
-        clusters = [
-            self._describe(group)
-            for group in (self._group(firsts[identifier]) for identifier in found[:PAGE_LENGTH])
-            if all(caller.may("GetCluster", self._arn(each), each.policy) for each in group)
-        ]
+        clusters = []
+        for identifier in found[:PAGE_LENGTH]:
+            await asyncio.sleep(0)  # a page of large policies takes seconds, which must not stall the router
+            group = self._group(firsts[identifier])
+            if all(caller.may("GetCluster", self._arn(each), each.policy) for each in group):
+                clusters.append(self._describe(group))
         response: Response = {"clusters": clusters, "regions": sorted(self._hosts.regions)}
         return response | ({"nextToken": found[PAGE_LENGTH - 1]} if len(found) > PAGE_LENGTH else {})
 
@@ -242,6 +247,8 @@ class NamedClusters:
             new = replace(
                 new, creation=receipt, profile=profile, peer_regions=tuple(peer_regions), witness_region=witness
             )
+            if not source:
+                new = replace(new, recovery_days=default_recovery_days(profile))
             if profile == "postgres":
                 new = self._with_new_password(new)
             await operations.save(None, new)
@@ -308,9 +315,11 @@ class NamedClusters:
         ]
         if not hosts:
             raise ApiError("ConflictException", "no host in the cluster's regions takes clients")
-        is_local = all(is_loopback(host) for _, host, _ in hosts)
+        is_local = is_loopback(settings.pg_host) and all(is_loopback(host) for _, host, _ in hosts)
         # The default domain belongs to AWS, so only another one can have DNS entries for the endpoints.
-        if not (is_local or settings.tls_certificate_file or settings.domain == ServiceSettings().domain):
+        has_dns = settings.domain != ServiceSettings().domain
+        peers_refuse_token = len(group) > 1 and (first.profile or settings.profile) == "dsql-strict"
+        if has_dns and not (is_local or settings.tls_certificate_file or peers_refuse_token):
             hosts = [(each, settings.endpoint(each.identifier, each.region), port) for each, _, port in hosts]
         else:
             user = f"{user}.{first.identifier}"

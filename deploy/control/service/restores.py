@@ -37,11 +37,12 @@ logger = logging.getLogger(__name__)
 
 
 class Request(msgspec.Struct, frozen=True):
-    """The access key whose account gets the cluster, and the other regions of a multi-region cluster."""
+    """The access key whose account gets the cluster, and the fields of its record that the command chooses."""
 
     key_id: str
     peer_regions: tuple[str, ...]
     witness_region: str
+    profile: str = ""
 
 
 class _Reply(msgspec.Struct, frozen=True):
@@ -97,7 +98,9 @@ async def serve_restore(
     request = msgspec.json.decode(line, type=Request)
     [account] = [key.account for key in AccessKeys(settings.access_keys_file).all() if key.id == request.key_id]
     cluster = new_cluster(settings, account, time.time())
-    cluster = replace(cluster, peer_regions=request.peer_regions, witness_region=request.witness_region)
+    cluster = replace(
+        cluster, peer_regions=request.peer_regions, witness_region=request.witness_region, profile=request.profile
+    )
     data = store.unfinished_directory(cluster.identifier) / DATA_NAME
     segment_bytes = settings.cluster_config().segments.journal_segment_bytes
     reply = _Reply(

@@ -89,7 +89,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         domain: The endpoint of a cluster is `ID.dsql.REGION.DOMAIN`.
         profile: The profile of the clusters that DSQL's API or a restore creates. Only `postgres` accepts passwords.
         tls_certificate_file, tls_key_file: PEM files with your own certificate chain and its key, which SIGHUP reloads.
-            Both ports serve it for its names, except for the endpoints of clusters. URLs use its first host name.
+            Both ports serve it for its names, except for the endpoints of clusters. URLs use its first host name,
+            unless it covers the name in `pg_host` or, with a wildcard address there, in `fleet_host`.
         source_vpcs, organizations: As for a node. They apply to API calls and to logins.
         idle_seconds: A cluster goes to sleep when its sessions have been closed or idle for this long.
         awake_max: Maximum number of clusters that are awake. At the limit, the cluster that has been idle longest goes
@@ -229,6 +230,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         """Return this host's name or address for URLs. Raise CertificateError if `tls_certificate_file` is invalid."""
         names = host_names(Path(self.tls_certificate_file)) if self.tls_certificate_file else []
         address = (self.fleet_host or "127.0.0.1") if self.pg_host in ("", "0.0.0.0", "::") else self.pg_host
+        if {address, f"*.{address.partition('.')[2]}"}.intersection(names):  # several hosts may share the certificate
+            return address
         return next((name for name in names if "*" not in name), address)
 
     @property

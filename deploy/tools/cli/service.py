@@ -29,6 +29,7 @@ Response = dict[str, Any]
 POLL_SECONDS = 0.1
 STREAM_SECONDS_MAX = 300.0
 BRANCH_SECONDS_MAX = 3600.0
+_PROFILES = click.Choice(["postgres", "dsql", "dsql-strict"])
 _TIMES = ("creationTime", "earliestRecoverableTime", "updatedAt")
 
 
@@ -187,14 +188,24 @@ def create_cluster(
 @key_option
 @click.option("--peer-region", "peers", multiple=True, metavar="NAME", help="Create a peer there; may be repeated.")
 @click.option("--witness-region", default="", metavar="NAME", help="With one --peer-region: the witness's region.")
+@click.option("--profile", type=_PROFILES, help="Whose behavior clients see; by default, the service's profile.")
 @_data
 def restore_cluster(
-    target: str, at: str, key: Path | None, peers: tuple[str, ...], witness_region: str, data: Path | None
+    target: str,
+    at: str,
+    key: Path | None,
+    peers: tuple[str, ...],
+    witness_region: str,
+    profile: str | None,
+    data: Path | None,
 ) -> None:
     """Restore the backup in TARGET as a new cluster, print its ID, and wait until it is ACTIVE.
 
     The backup may be of any node or cluster. Run the command on the service's host, as its user or as root. In a fleet,
     the cluster gets the region of that host.
+
+    A backup has no profile, name or owner's password. For a cluster from `boreal cluster create`, add
+    `--profile postgres`, and then run `boreal cluster url ID --new-password`.
     """
     from deploy.control.service.client import ServiceClient
     from deploy.control.service.restores import Request, restoring
@@ -207,7 +218,7 @@ def restore_cluster(
     client = ServiceClient.find(data := data or ServiceSettings().directory)
     backup = open_backup(target, key=key).with_kms_keys()
     with (
-        restoring(data, Request(client.key_id, peers, witness_region)) as (identifier, config),
+        restoring(data, Request(client.key_id, peers, witness_region, profile or "")) as (identifier, config),
         progress_bars() as bars,
     ):
         if backup.items(KEYS) and not config.encryption.kms_key:
@@ -548,12 +559,7 @@ def _create(
 @_multi_region
 @_regions
 @_witness
-@option(
-    "--profile",
-    type=click.Choice(["postgres", "dsql", "dsql-strict"]),
-    default="postgres",
-    help="Whose behavior clients see.",
-)
+@option("--profile", type=_PROFILES, default="postgres", help="Whose behavior clients see.")
 def create_named(client: ServiceClient, **parameters: Any) -> Response:
     """Create a cluster, and print its URL."""
     return _create(client, **parameters)

@@ -413,6 +413,7 @@ class _Roles(ObjectKind):
         if environment.draft.catalog.role(node.new_name) is not None:
             raise SqlError("42710", f'role "{node.new_name}" already exists')
         require_administrator(environment, role, "rename")
+        _check_password_use(environment, role.name, {"password": None})  # a managed password stays with the name
         environment.draft.put(msgspec.structs.replace(role, name=node.new_name))
 
     def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:

@@ -224,6 +224,19 @@ def test_peers_accept_each_others_tokens_under_both_policies(fleet: Fleet) -> No
         fleet.client(region).delete_cluster_policy(identifier=each["identifier"])
 
 
+@pytest.mark.release
+def test_strict_peers_refuse_each_others_tokens_but_share_a_url(fleet: Fleet) -> None:
+    made = json.loads(
+        cluster_command(fleet.data(0), "create", "strict", "--multi-region", "--profile=dsql-strict", "--json")
+    )
+    first, second = made["regions"]
+    fleet.run(1, second, "SELECT 1")
+    with pytest.raises(psycopg.OperationalError, match="access denied"):
+        fleet.services[1].connect(second, fleet.client().generate_db_connect_admin_auth_token(first["endpoint"]))
+    assert fetch(made["url"], "SELECT 1", port=fleet.services[1].addresses.pg_port) == [(1,)]
+    cluster_command(fleet.data(0), "delete", "strict", "--force")
+
+
 def test_http_is_relayed(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "SELECT 1")

@@ -6,26 +6,38 @@ Method: `boreal cluster` and psycopg against one service with the default profil
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import signal
 import socket
 import ssl
+import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
-from unittest.mock import Mock
+from typing import Any
+from unittest.mock import AsyncMock, Mock
 from urllib.parse import urlsplit
 
 import psycopg
 import pytest
+from msgspec.structs import replace
 
+from deploy.control.fleet.registry import Registry
+from deploy.control.service import model
 from deploy.control.service.client import ServiceClient, ServiceError
+from deploy.control.service.clusters import Cluster, Source
+from deploy.control.service.named_clusters import Condition, NamedClusters
+from deploy.control.service.operations import Caller
 from deploy.control.service.router import ClientConnection, Router
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.certificates import ensure_local_tls
+from deploy.server.data_directory import holder
 from frontend.http.sql_request import startup_messages
-from tests.deploy.control.fleet.fleets import until
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey
+from tests.deploy.control.fleet.fleets import boreal, until
 from tests.deploy.control.service.aws import Service, cluster_command, denying, fetch
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.long, pytest.mark.xdist_group("named")]
@@ -78,8 +90,14 @@ def test_a_password_belongs_to_one_cluster_and_is_not_stored(service: Service) -
     old = run("create", "shop")
     assert run("url", "shop") == old
     assert "already exists" in run("create", "shop", status=1)
-    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="--new-password"):
-        query(old, "ALTER ROLE postgres PASSWORD NULL")
+    for statement in (
+        "ALTER ROLE postgres PASSWORD NULL",
+        "ALTER USER CURRENT_USER PASSWORD 'x'",
+        "DO $$ BEGIN PERFORM sum(n) FROM generate_series(1, 1000000) n; ALTER ROLE postgres PASSWORD 'x'; END $$",
+        "SET SESSION AUTHORIZATION admin; ALTER ROLE postgres RENAME TO other",
+    ):
+        with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="--new-password"):
+            query(old, statement)
     for url in run("branch", "shop", "trial"), run("url", "shop", "--new-password"):
         assert query(url, "SELECT 1") == [(1,)]
         with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
@@ -137,3 +155,153 @@ def test_the_operators_certificate_is_reloaded(service: Service, tmp_path: Path)
         until(api_is_verified)
         assert query(url, "SELECT 1", sslmode="verify-full", sslrootcert=str(new.ca_file)) == [(1,)]
         earlier.execute("SELECT")
+
+
+def test_sessions_of_every_way_in_move_and_can_be_canceled(service: Service) -> None:
+    made = json.loads(cluster_command(service.directory, "create", "moving", "--json"))
+    data = service.directory / "clusters" / made["identifier"] / "data"
+    ways = [{"host": made["regions"][0]["endpoint"]}, {"sslmode": "disable"}, {}, {"sslsni": 0}]
+    sessions = [psycopg.connect(made["url"], hostaddr="127.0.0.1", autocommit=True, **way) for way in ways]
+    os.kill(old := holder(data), signal.SIGTERM)
+    until(lambda: holder(data) not in (None, old))
+    with ThreadPoolExecutor() as threads:
+        for session in sessions:
+            session.execute("SELECT")
+            for cancel in (session.cancel, session.cancel_safe):
+                sleeping = threads.submit(session.execute, "SELECT pg_sleep(100)")
+                while wait([sleeping], 0.1).not_done:
+                    cancel()
+                assert isinstance(sleeping.exception(), psycopg.errors.QueryCanceled)
+    cluster_command(service.directory, "delete", "moving", "--force")
+    until(lambda: not Path(f"/proc/{old}").exists())
+    for session in sessions:
+        with pytest.raises(psycopg.errors.AdminShutdown):
+            session.execute("SELECT")
+
+
+@pytest.mark.parametrize(("profile", "days"), [("postgres", 1), ("dsql", 1), ("dsql-strict", 0)])
+def test_the_recovery_period_follows_the_clusters_profile(service: Service, profile: str, days: int) -> None:
+    identifier = service.call("CreateNamedCluster", name=profile, profile=profile)["identifier"]
+    assert service.call("GetCluster", identifier=identifier)["recoveryDetails"]["recoveryPeriodInDays"] == days
+
+
+@pytest.mark.release
+def test_a_restored_cluster_accepts_its_roles_passwords(service: Service, tmp_path: Path) -> None:
+    run = partial(cluster_command, service.directory)
+    made = json.loads(run("create", "saved", "--json"))
+    query(made["url"], "CREATE ROLE app LOGIN PASSWORD 'secret'")
+    boreal("data", "backup", tmp_path, "--data", service.directory / "clusters" / made["identifier"] / "data")
+    restored = boreal("service", "restore-cluster", tmp_path, "--profile=postgres", "--data", service.directory).strip()
+    url = run("url", restored, "--new-password")
+    assert query(url, "SELECT user") == [("postgres",)]
+    assert query(url, "SELECT user", user=f"app.{restored}", password="secret") == [("app",)]
+
+
+@pytest.mark.release
+def test_a_failed_branch_is_deleted(service: Service) -> None:
+    run = partial(cluster_command, service.directory)
+    made = json.loads(run("create", "damaged", "--json"))
+    query(made["url"], "CREATE TABLE t AS SELECT 1")
+    journal = service.directory / "clusters" / made["identifier"] / "data" / "journal"
+    journal.rename(journal.with_name("lost"))
+    assert "could not create failing" in run("branch", "damaged", "failing", "--at", "now", status=1)
+    assert "failing" not in run("list")
+    run("delete", "damaged", "--force")
+
+
+@pytest.mark.release
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_passwords_with_isolated_accounts() -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        with Service(Path(directory), isolate_accounts=True) as service:
+            run = partial(cluster_command, service.directory)
+            query(old := run("create", "shop"), "CREATE TABLE t AS SELECT 1")
+            for url in run("branch", "shop", "trial"), run("url", "shop", "--new-password"):
+                assert query(url, "TABLE t") == [(1,)]
+                with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+                    query(url, "SELECT", password=urlsplit(old).password)
+            assert not (service.directory / "passwords.key").stat().st_mode & 0o077
+
+
+@pytest.mark.release
+def test_local_commands_work_if_the_operators_certificate_names_the_api(tmp_path: Path) -> None:
+    name = "127.1"  # it resolves to loopback, but the service takes it for a public host name
+    own = ensure_local_tls(tmp_path / "own", [name])
+    with Service(tmp_path, api_host=name, tls_certificate_file=own.certificate_file) as service:
+        assert "no clusters" in cluster_command(service.directory, "list")
+
+
+# ── without processes ────────────────────────────────────────────────────────────────────────────────────────────────
+
+A, B = "a" * 26, "b" * 26
+KEY = Mock(AccessKey, id="id", secret="secret", account=DEFAULT_ACCOUNT, actions=["*"])
+
+
+def pair(**fields: Any) -> list[Cluster]:
+    return [
+        Cluster(identifier=own, account=DEFAULT_ACCOUNT, region=region, placement=A, peers=(peer,), **fields)
+        for own, peer, region in ((A, B, "east"), (B, A, "west"))
+    ]
+
+
+def operations_on(clusters: list[Cluster], directory: Path, **given: Any) -> NamedClusters:
+    settings = ServiceSettings(data_directory=str(directory), pg_port=1, **given)
+    store = Mock(all=lambda: clusters, get={each.identifier: each for each in clusters}.get)
+    address = settings.client_host(), 1
+    hosts = Mock(regions=[], client_addresses=lambda _: [address], condition=lambda _: Condition(True, True))
+    return NamedClusters(settings, store, hosts, Mock(), Mock())
+
+
+@pytest.mark.parametrize(
+    ("pg_host", "domain", "profile", "names", "host", "mode"),
+    [
+        ("127.0.0.1", "x.test", "dsql", [], "127.0.0.1", "disable"),
+        ("0.0.0.0", "on.aws", "dsql", [], "127.0.0.1", "require"),
+        ("192.0.2.1", "on.aws", "dsql", [], "192.0.2.1", "require"),
+        ("192.0.2.1", "x.test", "dsql", [], "endpoints", "require"),
+        ("0.0.0.0", "x.test", "dsql", [], "endpoints", "require"),
+        ("192.0.2.1", "x.test", "dsql-strict", [], "192.0.2.1", "require"),
+        ("0.0.0.0", "x.test", "dsql", ["db.x.test"], "db.x.test", "require"),
+        ("h2.x.test", "on.aws", "dsql", ["h1.x.test", "h2.x.test"], "h2.x.test", "require"),
+        ("h2.a.test", "on.aws", "dsql", ["a.test", "*.a.test"], "h2.a.test", "require"),
+    ],
+)
+def test_the_hosts_of_a_url(
+    tmp_path: Path, pg_host: str, domain: str, profile: str, names: list[str], host: str, mode: str
+) -> None:
+    file = str(ensure_local_tls(tmp_path, names).certificate_file) if names else ""
+    named = operations_on(pair(profile=profile), tmp_path, pg_host=pg_host, domain=domain, tls_certificate_file=file)
+    url = asyncio.run(named.call(model.GetClusterUrl(A), Caller(KEY, "192.0.2.2", "east")))["url"]
+    endpoints = f"{A}.dsql.east.x.test:1,{B}.dsql.west.x.test"
+    user, host = ("admin", endpoints) if host == "endpoints" else (f"admin.{A}", host)
+    assert (urlsplit(url).username, url.partition("@")[2]) == (user, f"{host}:1/postgres?sslmode={mode}")
+
+
+@pytest.mark.parametrize("call", [model.ListNamedClusters(), model.GetNamedCluster("same")])
+def test_many_policies_do_not_stall_the_router(tmp_path: Path, call: model.Shape) -> None:
+    clusters = [Cluster(identifier=f"{n:026}", account=DEFAULT_ACCOUNT, tags={"Name": "same"}) for n in range(100)]
+    caller, counts = Mock(key=KEY), []
+
+    async def count_checks() -> None:
+        task = asyncio.create_task(operations_on(clusters, tmp_path).call(call, caller))
+        while not task.done():
+            await asyncio.sleep(0)
+            counts.append(caller.may.call_count + caller.require.call_count - sum(counts))
+        with contextlib.suppress(model.ApiError):  # the name is ambiguous
+            task.result()
+
+    asyncio.run(count_checks())
+    assert 0 < max(counts) <= 3
+
+
+@pytest.mark.parametrize("keys", [("", "west key"), ("east key", "west key")])
+def test_each_region_of_a_branch_has_the_key_of_its_source(keys: tuple[str, str]) -> None:
+    sources = {each.identifier: replace(each, kms_key=key) for each, key in zip(pair(), keys, strict=True)}
+    branch = Cluster(
+        identifier="c" * 26, account="", region="east", peer_regions=("west",), source=Source(A, None), kms_key=keys[0]
+    )
+    registry = Registry(Mock(), Mock(commit=AsyncMock(), state=Mock(clusters=sources)), Mock(), Mock(), Mock(), Mock())
+    registry.check_room = registry._place = place = Mock()
+    asyncio.run(registry.save(branch))
+    assert tuple(each.kms_key for each in place.call_args.args[0]) == keys
