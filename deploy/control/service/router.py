@@ -120,6 +120,11 @@ class ClientConnection:
         """Send data, encrypted if TLS has started."""
         await self._loop.sock_sendall(self.socket, data if self.tls is None else self.tls.encrypt(data))
 
+    async def close_tls(self) -> None:
+        """Send close_notify if TLS has started. Without it, libpq reports that its CancelRequest has failed."""
+        if self.tls is not None:
+            await self._loop.sock_sendall(self.socket, self.tls.close_notify())
+
     async def refuse_http(self, error: SqlError) -> None:
         """Respond to an HTTP request with an error."""
         body = HttpError.of(error).body
@@ -308,6 +313,7 @@ class Router:
             await connection.send(messages.error_response(refusal, severity="FATAL"))
         elif len(packet) == _CANCEL.size:
             self._supervisor.cancel(*_CANCEL.unpack(packet)[1:])
+        await connection.close_tls()
 
     def _named_cluster(self, packet: bytes, options: Sequence[str]) -> str:
         """Return the cluster ID in the `options` or the user name of a StartupMessage, or "". Raise SqlError."""

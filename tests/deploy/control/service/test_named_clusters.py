@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import signal
 import socket
 import ssl
@@ -275,7 +276,7 @@ def test_the_hosts_of_a_url(
     url = asyncio.run(named.call(model.GetClusterUrl(A), Caller(KEY, "192.0.2.2", "east")))["url"]
     endpoints = f"{A}.dsql.east.x.test:1,{B}.dsql.west.x.test"
     user, host = ("admin", endpoints) if host == "endpoints" else (f"admin.{A}", host)
-    assert (urlsplit(url).username, url.partition("@")[2]) == (user, f"{host}:1/postgres?sslmode={mode}")
+    assert (urlsplit(url).username, re.split("[@&]", url)[1]) == (user, f"{host}:1/postgres?sslmode={mode}")
 
 
 @pytest.mark.parametrize("call", [model.ListNamedClusters(), model.GetNamedCluster("same")])
