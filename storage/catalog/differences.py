@@ -22,7 +22,7 @@ def differences(before: Catalog, after: Catalog) -> Iterator[tuple[str, CatalogO
         old, new = before.objects.get(oid), after.objects[oid]
         if old is None:
             yield "create", new
-        elif any(getattr(old, name) != getattr(new, name) for name in {*new.__struct_fields__} - _INTERNAL_FIELDS):
+        elif _changed_fields(old, new):
             yield "alter", new
 
 
@@ -38,9 +38,20 @@ def emptied_tables(before: Catalog, after: Catalog) -> dict[int, Table]:
 
 def other_changes(before: Catalog, after: Catalog, tables: Collection[int]) -> list[str]:
     """Describe the differences that dropping or truncating only the tables with these OIDs does not explain."""
+
+    def is_explained(item: CatalogObject) -> bool:
+        table = item.table if isinstance(item, Index) else getattr(item, "owned_by_table", item.oid)
+        old, new = before.objects.get(item.oid), after.objects.get(item.oid)
+        if isinstance(old, Sequence) and isinstance(new, Sequence):  # RESTART IDENTITY
+            return table in tables and _changed_fields(old, new) <= {"first", "first_is_called"}
+        return table in tables and table not in after.objects
+
     return [
         f'{operation} {item.kind_name} "{item.name}"'
         for operation, item in differences(before, after)
-        if not (operation == "drop" and (item.table if isinstance(item, Index) else item.oid) in tables)
-        and not (operation != "create" and isinstance(item, Sequence) and item.owned_by_table in tables)
+        if not is_explained(item)
     ]
+
+
+def _changed_fields(old: CatalogObject, new: CatalogObject) -> set[str]:
+    return {name for name in new.__struct_fields__ if getattr(old, name) != getattr(new, name)} - _INTERNAL_FIELDS

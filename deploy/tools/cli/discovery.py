@@ -2,10 +2,11 @@
 
 Without a target, every command searches in this order (`running_directory`):
 
-1. whichever of ./boreal-data, ./boreal-cluster and ./boreal-service is running (it is an error if several are);
-2. if none of them exists, the node or fleet that is installed on this host, or else the demo on the default port.
+1. the directory in BOREAL_DATA_DIRECTORY, which `boreal start` and `boreal serve` also use;
+2. whichever of ./boreal-data, ./boreal-cluster and ./boreal-service is running (it is an error if several are);
+3. if none of them exists, the node or fleet that is installed on this host, or else the demo on the default port.
 
-A command that needs no files then tries the socket in /run/boreal and the default port.
+In the last case, a command that needs no files also tries the socket in /run/boreal and the default port.
 
 libpq's variables count as a target if they name a host or a port, except those of a `dsql.env` without a token.
 
@@ -15,6 +16,7 @@ A running node records its address in the control file of its data directory (`d
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shlex
 import shutil
@@ -30,7 +32,7 @@ import click
 from deploy.server.admin.api import keep_awake, read_control_file
 from deploy.server.config import Config
 from deploy.server.data_directory import LAUNCHER_NAME, LOCK_NAME, holder
-from deploy.tools.cli.errors import CommandError, running_demos
+from deploy.tools.cli.errors import CommandError, demo_hints, running_demos
 from deploy.tools.cli.target import Target, addresses_in, from_parameters, parse_url, variables_for
 from journal.errors import BorealError
 
@@ -68,10 +70,12 @@ def local(node: str | None = None) -> Target:
     if node is not None:
         return in_directory(CLUSTER_DIRECTORY, node)
     directory = running_directory(fleets=False)
-    if directory in (None, INSTALLED_NODE) and not is_running(FLEET_DIRECTORY):
+    if directory == INSTALLED_NODE or not (directory or directory_here()):
         with contextlib.suppress(CommandError):  # no node is installed on this host
             return at_socket(INSTALLED_SOCKETS)
     directory = directory or running_directory()
+    if directory is None and (stopped := directory_here()):
+        raise CommandError(f"nothing is running in {stopped}", START_HINT + demo_hints())
     return Target(is_guess=True) if directory is None else in_directory(directory)
 
 
@@ -85,11 +89,17 @@ def running_directory(*, nodes: bool = True, fleets: bool = True) -> Path | None
             raise CommandError(f"both {running[0]} and {running[1]} are in use", f"Choose one with {options}.")
         return next(iter(running), None)
 
-    here = NODE_DIRECTORY, CLUSTER_DIRECTORY, FLEET_DIRECTORY
-    if any(map(os.path.exists, here)):  # even a stopped database here is more likely meant than another one
-        return choose(*here)
+    if named := os.environ.get("BOREAL_DATA_DIRECTORY"):
+        return Path(named)  # even if it is stopped
+    if directory_here():  # even a stopped database here is more likely meant than another one
+        return choose(NODE_DIRECTORY, CLUSTER_DIRECTORY, FLEET_DIRECTORY)
     installed = [each for each in (INSTALLED_NODE, INSTALLED_FLEET) if os.access(each / LOCK_NAME, os.R_OK)]
     return choose(*installed) or choose(*filter(_has_default_port, running_demos()))
+
+
+def directory_here() -> Path | None:
+    """Return a default directory that exists in the working directory, whether it is running or not, or None."""
+    return next(filter(os.path.exists, (FLEET_DIRECTORY, NODE_DIRECTORY, CLUSTER_DIRECTORY)), None)
 
 
 def _has_default_port(demo: Path) -> bool:
@@ -116,8 +126,21 @@ def node_directory(data: Path | str | None, cluster: str | None = None) -> Path:
 
 
 def fleet_directory(data: Path | str | None) -> Path:
-    """Return `data`, or the directory of `boreal serve` that the search finds, or the default one."""
-    return Path(data or running_directory(nodes=False) or FLEET_DIRECTORY)
+    """Return `data`, or the directory of `boreal serve` that the search finds, or the default one.
+
+    Raises:
+        CommandError: AWS's variables name another fleet, which may have clusters of the same names.
+    """
+    directory = Path(data or running_directory(nodes=False) or FLEET_DIRECTORY)
+    if not data and (url := os.environ.get("AWS_ENDPOINT_URL_DSQL")):
+        from deploy.control.service.settings import ADDRESSES_NAME
+
+        if (file := directory / ADDRESSES_NAME).exists() and json.loads(file.read_bytes())["api_url"] != url:
+            raise CommandError(
+                f"AWS_ENDPOINT_URL_DSQL names {url}, but this command needs a fleet's directory",
+                f"Run it on that host, or add --data {directory} for the fleet here.",
+            )
+    return directory
 
 
 def fleet_client(data: Path | None) -> ServiceClient:

@@ -173,12 +173,12 @@ def _specific_hint(error: BaseException) -> str | None:
     if own := vars(error).get("next_step"):  # advice for this very error, and not just for its class
         return str(own)
     if "holds no journal" in str(error):
-        return _demo_hints().lstrip()
+        return demo_hints().lstrip()
     if re.search("`boreal |pip install|apt-get install", str(error)):
         return ""
     for cause in reversed(list(_causes(error))):
         if isinstance(cause, NoNode):
-            return f"Name the node's data directory with --data; `boreal start` prints it.{_demo_hints()}"
+            return f"Name the node's data directory with --data; `boreal start` prints it.{demo_hints()}"
         if isinstance(cause, ssl.SSLCertVerificationError):
             return "Name the CA's certificate (--ca or sslrootcert), and use a host name that the certificate lists."
         if isinstance(cause, ssl.SSLError):
@@ -206,7 +206,8 @@ def running_demos() -> dict[Path, int]:
     return demos
 
 
-def _demo_hints() -> str:
+def demo_hints() -> str:
+    """Return a line, with a leading line break, on how to name each running demo."""
     return "".join(
         f"\nFor `boreal demo` with process ID {process}, use --data {shlex.quote(str(directory))}"
         for directory, process in running_demos().items()

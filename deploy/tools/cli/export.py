@@ -48,7 +48,7 @@ def export(target: str, url: str | None, tables: tuple[str, ...], **connection: 
     store = open_target(target)
     if store.items(""):
         raise CommandError(f"{target} is not empty", "Name a new directory or prefix for each export.")
-    with Client(find_target([url] if url else [], **connection), application="boreal export") as client:
+    with Client(find_target([] if url is None else [url], **connection), application="boreal export") as client:
         try:
             for table in export_tables(client, tables, store):
                 click.echo(f"{table.schema}.{table.name}: {table.rows} rows")

@@ -60,7 +60,7 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
 
     from deploy.tools.cli.sql_client import Client
 
-    target, latest = find_target([url] if url else [], **connection), f"ORDER BY position DESC LIMIT {limit}"
+    target, latest = find_target([] if url is None else [url], **connection), f"ORDER BY position DESC LIMIT {limit}"
     # DDL is rare, so a search for it without a lower bound could read the whole journal.
     with Client(target) as client:
         try:

@@ -67,7 +67,7 @@ def import_database(
 
     _refuse_passwords("source", source)
     _refuse_passwords("into", into or "")
-    node = find_target([into] if into else [], is_dsql_only=True, **connection)
+    node = find_target([] if into is None else [into], is_dsql_only=True, **connection)
     if node.others and not (connection["cluster"] or (into and is_cluster_name(into))):
         raise click.UsageError("name only one host in --into")
     # Empty values are passed too, or libpq would take those of the source from the environment.

@@ -43,7 +43,7 @@ def load(name: str | None, workload: str, users: int, seconds: int | None, web: 
     """
     from deploy.tools.cli.sql_client import Client
 
-    target = find_target([name] if name else [], **connection)
+    target = find_target([] if name is None else [name], **connection)
     if target.find_places is None:
         Client(target).close()  # It explains a failure, and refuses a PostgreSQL server that the user has not named.
     places = {place: _parameters(each) for place, each in target.places().items()}

@@ -162,8 +162,8 @@ name in upper case; lists are comma-separated), then flags. Later sources take p
 invalid value prevents startup, with an error that names the setting.
 
 A data directory remembers the flags of `boreal start` and `boreal serve`, in `start-options.json` or
-`serve-options.json`. A new flag or a variable replaces a remembered value, and deleting the file forgets all. Nothing
-is remembered for an encrypted node, or with `--config` unless it comes with `--regions`.
+`serve-options.json`. A new flag replaces a remembered value, a variable overrides it while it is set, and deleting the
+file forgets all. Nothing is remembered for an encrypted node, or with `--config` unless it comes with `--regions`.
 
 {_settings_table(SECTIONS, cli.start, stable=True)}
 

@@ -16,6 +16,7 @@ from typing import Any
 import click
 import msgspec
 
+from deploy.server.config import resolve_aliases
 from deploy.tools.cli.errors import CommandError
 from journal.durable_files import replace_file
 
@@ -23,10 +24,8 @@ from journal.durable_files import replace_file
 def recall(flags: Mapping[str, Any], default_directory: str) -> dict[str, Any]:
     """Complete the current command's options, which are None if not given, and print a note of the added ones."""
     file = _file(Path(flags["data_directory"] or os.environ.get("BOREAL_DATA_DIRECTORY") or default_directory))
-    try:
-        kept = msgspec.json.decode(file.read_bytes(), type=dict[str, str | int | float]) if os.path.isfile(file) else {}
-    except msgspec.DecodeError as error:
-        raise CommandError(f"{file} is damaged", "Delete it, and give the options again.") from error
+    kept, given = _read(file), {name: value for name, value in flags.items() if value is not None}
+    flags = dict.fromkeys(flags) | resolve_aliases(given)
     if flags["config_file"] and not (flags["data_directory"] and "regions" in kept):
         return dict(flags)  # the file may even name another directory
     missing = [name for name, value in flags.items() if value is None and f"BOREAL_{name.upper()}" not in os.environ]
@@ -40,14 +39,25 @@ def recall(flags: Mapping[str, Any], default_directory: str) -> dict[str, Any]:
 
 def remember(flags: Mapping[str, Any], directory: Path) -> None:
     """Store the options with which the current command has started in a directory."""
-    kept = {name: value for name, value in flags.items() if value is not None and name != "data_directory"}
+    kept = _read(file := _file(directory))  # a variable overrides an option for one start only
+    kept |= {name: value for name, value in flags.items() if value is not None and name != "data_directory"}
     if "config_file" in kept:
         kept = kept | {"config_file": os.path.abspath(kept["config_file"])} if "regions" in kept else {}
-    file, content = _file(directory), msgspec.json.encode(kept, order="sorted")
+    content = msgspec.json.encode(kept, order="sorted")
     if not kept:
         file.unlink(missing_ok=True)
-    elif not file.exists() or file.read_bytes() != content:  # a restart must work on a full disk
-        replace_file(file, content)
+    elif not file.exists() or file.read_bytes() != content:
+        try:
+            replace_file(file, content)
+        except OSError as error:  # a restart must work on a full disk
+            click.echo(f"Warning: could not remember the options in {file}: {error.strerror}.", err=True)
+
+
+def _read(file: Path) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=dict[str, str | int | float]) if os.path.isfile(file) else {}
+    except msgspec.DecodeError as error:
+        raise CommandError(f"{file} is damaged", "Delete it, and give the options again.") from error
 
 
 def _file(directory: Path) -> Path:

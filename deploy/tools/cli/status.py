@@ -51,8 +51,9 @@ def status(
 ) -> None:
     """Show the status of a node, of a fleet, or of a fleet's CLUSTER.
 
-    Without an option, this and the other commands use whichever of ./boreal-data, ./boreal-service and ./boreal-cluster
-    is running. If none of them exists, they use what is installed on this host, or else the node on the default port.
+    Without an option, this and the other commands use BOREAL_DATA_DIRECTORY, or whichever of ./boreal-data,
+    ./boreal-service and ./boreal-cluster is running. If none of them exists, they use what is installed on this host,
+    or else the node on the default port.
 
     Exit status: 0 if the node is ready, or if any one host of the fleet may be stopped; 1 otherwise.
     """
@@ -61,13 +62,14 @@ def status(
 
     if sum(each is not None for each in (url, inventory, data or cluster)) > 1:
         raise click.UsageError("name the target in only one way: --url, --inventory, or CLUSTER and --data")
+    if cluster == "":
+        raise click.UsageError("the cluster's name is empty; `boreal cluster list` shows the names")
     if inventory is not None:
         click.get_current_context().invoke(hosts_status, inventory=inventory, as_json=as_json)
     with errors_as_json(as_json, {"ready": False}):
         if url is None:
             data = discovery.fleet_directory(data) if cluster else data or discovery.running_directory()
-            if data is None and discovery.FLEET_DIRECTORY.exists():
-                data = discovery.FLEET_DIRECTORY  # it is stopped, and the error says how to start it
+            data = data or discovery.directory_here()  # it is stopped, and the error says so
         if data is not None and (cluster or discovery.is_fleet(data)):
             from deploy.control.service.settings import FLEET_KEY_NAME
 

@@ -65,7 +65,7 @@ def stream(
     after 10 minutes without progress. To resume later, pass the `cursor` of the last line to --from.
 
     The command finds a cluster, local node or sandbox as `boreal sql` does. For other nodes of one database, give the
-    URLs of their HTTP ports. PGPASSWORD and PGSSLROOTCERT apply to those.
+    URLs of their HTTP ports. PGDATABASE, PGUSER, PGPASSWORD and PGSSLROOTCERT apply to those.
     """
     if names and all(name.startswith(("http://", "https://")) for name in names):
         sources = [_at_url(name, **connection) for name in names]
@@ -95,12 +95,13 @@ def _at_url(url: str, user: str | None, database: str | None, **others: object) 
         )
     place, host = parts.netloc.rpartition("@")[2], parts.hostname or ""
     target = Target(host, parts.port or (443 if parts.scheme == "https" else 80), http_url=f"{parts.scheme}://{place}")
+    variables = variables_for(host)
     return place, replace(
         target,
-        user=user or unquote(parts.username or target.user),
+        user=user or unquote(parts.username or "") or variables.get("user", target.user),
         password=unquote(parts.password or ""),
-        database=database or target.database,
-        sslrootcert=variables_for(host).get("sslrootcert", ""),
+        database=database or variables.get("dbname", target.database),
+        sslrootcert=variables.get("sslrootcert", ""),
     )
 
 

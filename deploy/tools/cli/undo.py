@@ -45,7 +45,7 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
 
     from deploy.tools.cli.sql_client import Client
 
-    with Client(find_target([url] if url else [], **connection)) as client:
+    with Client(find_target([] if url is None else [url], **connection)) as client:
         try:
             statements = [statement for (statement,) in client.run(f"SELECT * FROM sys.undo_sql({txid})")]
             shown = statements if dry_run else statements[:SHOWN_MAX]

@@ -123,7 +123,7 @@ def usage(
         work, stored = _of_service(data, groups, hours)
     else:
         groups, owner = tuple(dict.fromkeys(groups or ("role", "database"))), "database"
-        work, stored = _of_node(find_target([url] if url else [], **connection), groups, hours)
+        work, stored = _of_node(find_target([] if url is None else [url], **connection), groups, hours)
     rows = [_work_row(groups, row, price_list) for row in work]
     storage: list[dict[str, Any]] = [
         {owner: name, "stored_bytes": size, "gigabyte_months": months, "cost": months * price_list.gigabyte_month}

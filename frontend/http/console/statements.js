@@ -128,6 +128,14 @@ export const CHANGES = `${JOURNAL} ORDER BY position DESC LIMIT $4::int`;
 
 export const TABLE_CHANGES = `${JOURNAL} AND "schema" = $5 AND "table" = $6 ORDER BY position DESC LIMIT $4::int`;
 
+export const SCHEMA_CHANGES = `
+  SELECT position, (extract(epoch FROM committed_at) * 1000000)::int8 AS timestamp_us, txid, username, application,
+    metadata, "schema", name, operation, kind
+  FROM sys.schema_changes
+  WHERE committed_at > $1::timestamptz AND committed_at <= $2::timestamptz
+    AND ($5::text = '' OR "schema" = $4 AND name = $5)
+  ORDER BY position DESC LIMIT $3::int`;
+
 export const UNDO = `SELECT statement FROM sys.undo_sql($1::int8) AS statement`;
 
 export const SET_METADATA = `SELECT pg_catalog.set_config('boreal.metadata', $1, true)`;

@@ -123,6 +123,7 @@ def test_the_statements_run(profile: str, request: pytest.FixtureRequest) -> Non
         values = {
             "CHANGES": [*period, "id=7", "10"],
             "TABLE_CHANGES": [*period, '{"id": 7}', "10", "public", "t"],
+            "SCHEMA_CHANGES": [*period, "10", "public", "t"],
             "UNDO": [txid],
             **dict.fromkeys(("TABLE", "TABLE_COLUMNS", "TABLE_PARTS"), [oid]),
             **dict.fromkeys(("CANCEL", "TERMINATE"), ["1"]),
@@ -137,11 +138,12 @@ def test_the_statements_run(profile: str, request: pytest.FixtureRequest) -> Non
         rows = {name: run(name) for name in statements}
         assert [rows[name][0][-1] for name in ("CHANGES", "TABLE_CHANGES")] == [[["id", None, "7", True]]] * 2
         assert rows["HISTORY_TABLES"] == [("public", "t")]
+        assert [row[-3:] for row in rows["SCHEMA_CHANGES"]] == [("t", "create", "table")]
         assert rows["COLUMN_ORDER"] == [("public", "t", ["id"])]
         assert 0 < rows["READABLE_AGE"][0][0] < 86_400_000
         connection.execute("SET ROLE guest")
         rows = {name: run(name) for name in statements if name != "UNDO"}
-        assert rows["CHANGES"] == rows["HISTORY_TABLES"] == []
+        assert rows["CHANGES"] == rows["SCHEMA_CHANGES"] == rows["HISTORY_TABLES"] == []
 
 
 def test_the_times_of_the_slider_are_valid(server: Server) -> None:

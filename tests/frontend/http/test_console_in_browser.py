@@ -397,7 +397,7 @@ def test_history_and_undo(server: Server, console: Console) -> None:
     assert execute(server, "SELECT array_agg(balance ORDER BY id) FROM account") == [9007199254740993, 21]
 
     console.find("combobox", "Table").select_option(label="public.account")
-    expect(console.page.locator(".change")).to_have_count(7)
+    expect(console.page.locator(".change")).to_have_count(8)
     console.click('{"id": 1}')
     expect(console.page.locator(".change")).to_have_count(3)
     console.fill({"Row": "id=2"})
@@ -414,11 +414,20 @@ def test_history_and_undo(server: Server, console: Console) -> None:
     execute(server, "INSERT INTO account SELECT generate_series(100, 400)")
     expect(newest).to_contain_text(re.compile("Show more changes.*at least 200 changes, and may have many more"))
     console.click("Show older changes")
-    expect(console.page.locator(".change")).to_have_count(7)
+    expect(console.page.locator(".change")).to_have_count(8)
 
     execute(server, "CREATE TABLE ordered (longest int, b int); INSERT INTO ordered VALUES (1, 2)")
     console.page.reload()
     expect(newest.get_by_role("term")).to_have_text(["longest", "b"])
+
+    execute(server, "DROP TABLE ordered")
+    expect(newest).to_contain_text(re.compile(r"drop\s*public.ordered\s*table"))
+    console.inspect("history-ddl")
+    console.click("Undo…")
+    console.shows("RESTORE TABLE public.ordered")
+    console.click("Undo the transaction")
+    expect(newest).to_contain_text(re.compile("undo_of.*create.*insert", re.S))
+    assert execute(server, "SELECT b FROM ordered") == 2
 
 
 def test_usage(server: Server, console: Console) -> None:

@@ -112,6 +112,7 @@ drop table t | create type t as enum () | type "t" already exists
 drop table t | set role bob | must be owner of table t
 drop table t | revoke references on parent from ann; set role ann | permission denied for table parent
 drop table t | revoke create on schema public from public; set role ann | permission denied for schema
+drop table p | revoke usage on schema public from public; set role ann | permission denied for schema
 drop table t | revoke usage on type d from public; set role ann | permission denied for type d
 drop table t | revoke execute on function g from public; set role ann | permission denied for function g
 drop table t | set default_transaction_read_only = on | read-only
@@ -138,12 +139,84 @@ def test_what_no_longer_fits_is_refused(db: Connection, case: str) -> None:
         create extension pg_trgm; create index on t using gin (u gin_trgm_ops);
         create trigger g after insert on t execute function g();
         insert into t values (1, 1, 1, row(1), 's'); alter table t owner to ann;
-        create table p (a int) partition by list (a); create table rest partition of p default; insert into p values (1)
+        create table p (a int) partition by list (a); create table rest partition of p default;
+        insert into p values (1); alter table p owner to ann; alter table rest owner to ann
     """)
     statements = undo_sql(db, commit(db, loss))
     commit(db, later)
     with pytest.raises(psycopg.Error, match=message):
         commit(db, *statements)
+
+
+NEXT_ID = "insert into t default values returning id > 1"
+GRANTS = """create role gone; grant select on t to gone with grant option; grant insert on t to bob; set role gone;
+    grant select on t to ann with grant option; set role ann; grant select (id) on t to bob; reset role"""
+SURVIVALS = {
+    "unvalidated check": ("alter table t add check (id > 1) not valid", "", "select id = 1 from t"),
+    "unvalidated foreign key": (
+        "create table p (id int primary key); alter table t add foreign key (id) references p not valid",
+        "",
+        "select id = 1 from t",
+    ),
+    "setval": ("", "select setval(to_regclass('t_id_seq'), 1, false)", NEXT_ID),
+    "new sequence": (
+        "",
+        "drop sequence if exists t_id_seq cascade; alter table if exists t alter id add generated always as identity",
+        NEXT_ID,
+    ),
+    "own OID": ("alter table t add r regclass[] default '{t}'", "", "select r[1] = tableoid from t"),
+    "dropped grantor": (
+        GRANTS,
+        "drop owned by gone; drop role gone",
+        "select has_table_privilege('bob', 't', 'insert') and not has_table_privilege('ann', 't', 'select')",
+    ),
+    "dropped role of policies": (
+        "create role went; create policy one on t to went using (true); create policy two on t to went, bob",
+        "drop owned by went; drop role went",
+        "select roles = '{bob}' from pg_policies",
+    ),
+    "code runs as the owner": (
+        "create function f() returns bool immutable return true; alter table t add check (f()), owner to ann",
+        "create or replace function f() returns bool immutable return current_user = 'ann'",
+        "select id = 1 from t",
+    ),
+    "vector index": (
+        "create extension vector; alter table t add v vector(1) default '[1]';"
+        "create index on t using hnsw (v vector_l2_ops)",
+        "set enable_seqscan = off",
+        "select id = 1 from t order by v <-> '[2]' limit 1",
+    ),
+}
+
+
+@pytest.mark.parametrize("loss", ["drop table t", "truncate t"])
+@pytest.mark.parametrize("case", SURVIVALS)
+def test_what_still_fits_is_restored_also_after_a_rollback(db: Connection, case: str, loss: str) -> None:
+    earlier, later, check = SURVIVALS[case]
+    commit(db, "create table t (id serial primary key); insert into t default values", earlier)
+    statements = undo_sql(db, commit(db, loss))
+    commit(db, later)
+    commit(db, "savepoint s", *statements, "rollback to s", *statements)
+    assert rows(db, check) == [(True,)]
+
+
+@pytest.mark.parametrize(
+    "other", ["drop index i", "drop sequence s", "alter sequence s increment 5", "grant usage on s to bob"]
+)
+def test_undo_of_truncate_does_not_pass_over_the_parts_of_the_table(db: Connection, other: str) -> None:
+    commit(db, "create table t (a int); create unique index i on t (a); create sequence s owned by t.a")
+    with pytest.raises(errors.FeatureNotSupported, match='index "i"|sequence "s"'):
+        undo_sql(db, commit(db, "truncate t", other))
+
+
+def test_a_table_that_has_another_name_now_is_named(db: Connection) -> None:
+    commit(db, "create table t as select 1 a")
+    lost, notices = commit(db, "truncate t"), []
+    commit(db, "alter table t rename to u; create table t (a int)")
+    db.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    undo(db, lost)
+    assert notices == ['table "public.t" is now named "public.u"']
+    assert (rows(db, "table t"), rows(db, "table u")) == ([], [(1,)])
 
 
 @pytest.mark.parametrize("loss", ["drop table t", "truncate t"])
@@ -226,6 +299,11 @@ def test_ddl_is_in_the_history(db: Connection) -> None:
 def test_requested_erasure_prevents_restoration(node: Server, db: Connection) -> None:
     commit(db, "create table t as select 1 a")
     statements = undo_sql(db, commit(db, "drop table t"))
-    send_erasure_request(node.data, ErasureOrder("now"))
+    [(before_us,)] = rows(db, "select (extract(epoch from clock_timestamp()) * 1e6)::int8")
+    commit(db, "create table later ()")
+    db.execute(f"begin; {statements[0]}".encode())
+    send_erasure_request(node.data, ErasureOrder(before_us))
+    with pytest.raises(errors.SerializationFailure):
+        db.execute("commit")
     with pytest.raises(psycopg.Error, match="snapshot too old"):
         commit(db, *statements)

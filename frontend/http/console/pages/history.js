@@ -1,4 +1,4 @@
-// The History page. It polls sys.journal, which unlike the change stream is also reachable under `boreal serve`.
+// The History page. It polls sys.journal and sys.schema_changes, because SQL also works under `boreal serve`.
 
 import { Badge, Code, Dialog, Empty, Loaded, Notice, Page } from "../components.js";
 import { count, time } from "../format.js";
@@ -11,7 +11,9 @@ const POLL_MS = 1000;
 const CHANGES_MAX = 200;
 const COLLAPSED_CHANGES = 5;
 const SHOWN_STATEMENTS_MAX = 200;
-const TONES = { insert: "good", update: "accent", delete: "bad", truncate: "bad" };
+const TONES = {
+  insert: "good", update: "accent", delete: "bad", truncate: "bad", create: "good", alter: "accent", drop: "bad",
+};
 
 /** Return microseconds since the Unix epoch as an exact timestamptz literal. */
 const timestamp = (us) => new Date(Math.floor(us / 1000)).toISOString().replace("Z", `${us % 1000}Z`.padStart(4, "0"));
@@ -31,9 +33,15 @@ async function inColumnOrder(session, changes) {
 /** Add the changes since the previous call. Reading only that range keeps a filter that rarely matches cheap. */
 async function load(session, { table, key, untilUs }, previous = { changes: [], untilUs: 0 }) {
   untilUs ??= Number((await session.rows(sql.SNAPSHOT))[0].timestamp_us);
+  if (untilUs <= previous.untilUs) return previous;
   const values = [timestamp(previous.untilUs), timestamp(untilUs), key, CHANGES_MAX, ...JSON.parse(table || "[]")];
-  const added = untilUs > previous.untilUs ? await session.rows(table ? sql.TABLE_CHANGES : sql.CHANGES, values) : [];
-  return { changes: [...(await inColumnOrder(session, added)), ...previous.changes].slice(0, CHANGES_MAX), untilUs };
+  const added = await session.rows(table ? sql.TABLE_CHANGES : sql.CHANGES, values);
+  // DDL is rare, so a search for it beyond the rows that fill the page could read the whole journal.
+  const sinceUs = added.length === CHANGES_MAX ? added.at(-1).timestamp_us - 1 : previous.untilUs;
+  const ddlValues = [timestamp(sinceUs), timestamp(untilUs), CHANGES_MAX, ...(table ? JSON.parse(table) : ["", ""])];
+  const ddl = key ? [] : await session.rows(sql.SCHEMA_CHANGES, ddlValues);
+  const changes = [...ddl, ...(await inColumnOrder(session, added))].sort((a, b) => b.position - a.position);
+  return { changes: [...changes, ...previous.changes].slice(0, CHANGES_MAX), untilUs };
 }
 
 export function HistoryPage({ account }) {
@@ -86,7 +94,8 @@ export function HistoryPage({ account }) {
 
   return html`
     <${Page} title="History" tools=${tools} subtitle=${isLive
-      ? "Changes to rows as they commit, newest first." : `Changes to rows up to ${time(filter.untilUs / 1000)}.`}>
+      ? "Changes to rows and definitions as they commit, newest first."
+      : `Changes to rows and definitions up to ${time(filter.untilUs / 1000)}.`}>
       ${undone && html`<div role="status"><${Notice} tone="good">Transaction ${undone} was undone.<//></div>`}
       <${Loaded} from=${history}>${list}<//>
       ${undoing && html`
@@ -99,16 +108,16 @@ function Transaction({ changes, isCut, onUndo, onRow }) {
   const [{ txid, position, timestamp_us, username, application, metadata }] = changes;
   const shown = isOpen ? changes : changes.slice(0, COLLAPSED_CHANGES);
   const rows = shown.map((change) => html`
-    <div class="change" key=${change.lsn}>
+    <div class="change">
       <div><${Badge} tone=${TONES[change.operation]}>${change.operation}<//></div>
       <div>
-        <strong>${change.schema}.${change.table}</strong>
+        <strong>${change.schema && `${change.schema}.`}${change.table ?? change.name}</strong>
         ${change.key && html`
           <button class="link" title="Show the history of this row" onClick=${() => onRow(change)}>
             ${change.key}
           </button>`}
       </div>
-      <dl>${change.fields.map(field)}</dl>
+      ${change.kind ? html`<div class="muted">${change.kind}</div>` : html`<dl>${change.fields.map(field)}</dl>`}
     </div>`);
   return html`
     <article class="card" aria-label="Transaction ${txid}">

@@ -36,6 +36,7 @@ from storage.catalog.objects import (
     AclEntry,
     CatalogObject,
     CompositeType,
+    Constraint,
     Domain,
     Extension,
     Index,
@@ -46,6 +47,7 @@ from storage.catalog.objects import (
 )
 from storage.catalog.partitions import with_descendants
 from storage.catalog.references import definitions_of, references_of, used_oids
+from storage.encoding.messages import ERASURE_KEY
 from storage.encoding.rows import table_decoder
 
 
@@ -65,6 +67,8 @@ def restore_table(environment: DdlEnvironment, node: RestoreTable) -> Steps:
         chosen |= {each.oid: each for each in with_descendants(then, emptied[found.oid]) if each.oid in emptied}
     for table in chosen.values():
         environment.context.principal.require_owner(table)
+    # An erasure that is requested before COMMIT must not be followed by new copies of its rows.
+    environment.transaction.reads.ranges.append((ERASURE_KEY, ERASURE_KEY + b"\1"))
     restoration = _Restoration(environment, then, snapshot, position)
     numbers = restoration.create([table for oid, table in chosen.items() if oid not in after.objects])
     for table in chosen.values():
@@ -72,11 +76,16 @@ def restore_table(environment: DdlEnvironment, node: RestoreTable) -> Steps:
             yield from restoration.prepare_truncated(table)
     pairs = [(old, draft.catalog.table(numbers.get(oid, oid))) for oid, old in chosen.items()]
     for old, table in pairs:
-        yield from table_rewrite.as_owner(environment, table, restoration.insert_rows(old, table))
+        was, now = (
+            f"{then.objects[old.schema].name}.{old.name}",
+            f"{names.schema_of(environment, table).name}.{table.name}",
+        )
+        if was != now:
+            environment.context.notice("00000", f'table "{was}" is now named "{now}"')
+        yield from table_rewrite.as_owner(environment, table, restoration.insert_rows(old, table, numbers))
     for old, table in pairs:
         for key in [each for each in table.constraints if each.kind == "f"]:
-            validates = key.validated or old.oid == table.oid
-            yield from constraints.begin_enforcing(environment, table, key, validates=validates)
+            yield from constraints.begin_enforcing(environment, table, key, validates=_must_hold(key, old, table))
     for change in other_changes(then, after, chosen):
         environment.context.notice("00000", f"this change at position {position} is not undone: {change}")
     return "RESTORE TABLE"
@@ -128,10 +137,18 @@ class _Restoration:
         return numbers
 
     def _without_lost_links(self, item: Relation, own: set[int]) -> Relation:
-        """Remove the grants to dropped roles, and the links to other tables that were cut when this one was dropped."""
+        """Remove dropped roles, and the links to other tables that were cut when this one was dropped."""
+        gone = named_roles(item) - self._draft.catalog.objects.keys() - {0}
+        acls = [each.acl or () for each in (item, *getattr(item, "columns", ()))]
+        # The other grantors may have had their grant options from the dropped one.
+        if lost_grantor := any(entry[1] in gone for acl in acls for entry in acl):
+            message = f'only the owner\'s grants on "{item.name}" are restored, because a grantor was dropped'
+            self._environment.context.notice("00000", message)
 
         def kept(acl: tuple[AclEntry, ...] | None) -> tuple[AclEntry, ...] | None:
-            return acl and tuple([entry for entry in acl if not entry[0] or entry[0] in self._draft.catalog.objects])
+            return acl and tuple(
+                [each for each in acl if each[0] not in gone and (each[1] == item.owner or not lost_grantor)]
+            )
 
         if not isinstance(item, Table):
             return replace(item, acl=kept(item.acl))
@@ -140,8 +157,12 @@ class _Restoration:
                 f'restoring table "{item.name}" without its parent "{self._then.table(oid).name}"',
                 hint=self._refusal(item, "").hint,
             )
+        policies = [
+            replace(each, roles=tuple([oid for oid in each.roles if oid not in gone])) for each in item.policies
+        ]
         return replace(
             item,
+            policies=tuple([each for each in policies if each.roles]),
             acl=kept(item.acl),
             columns=tuple([replace(each, acl=kept(each.acl)) for each in item.columns]),
             referenced_by=(),
@@ -184,7 +205,8 @@ class _Restoration:
         environment, catalog = self._environment, self._draft.catalog
         principal = environment.context.principal
         self._require_same_types(table, own)
-        principal.require_schema(names.schema_of(environment, table), "C")
+        for privilege in "UC":
+            principal.require_schema(names.schema_of(environment, table), privilege)
         if catalog.relation(table.schema, table.name) is not None:
             hint = "If it is not the restored table, rename it first with ALTER TABLE ... RENAME TO."
             raise SqlError("42P07", f'relation "{table.name}" already exists', hint=hint)
@@ -202,7 +224,7 @@ class _Restoration:
                     raise self._refusal(table, f'the key of table "{parent.name}" has become deferrable')
 
     def prepare_truncated(self, old: Table) -> Work:
-        """Lock a truncated table, check that it can take its old rows, and move restarted sequences past them."""
+        """Lock a truncated table, check that it can take its old rows, and move its sequences past them."""
         environment, draft = self._environment, self._draft
         table = draft.catalog.objects.get(old.oid)
         if not isinstance(table, Table):
@@ -219,24 +241,36 @@ class _Restoration:
             raise self._refusal(old, "it has rows again, and no primary key")
         for earlier in self._then.owned_sequences(old.oid):
             for sequence in draft.catalog.owned_sequences(old.oid):
-                if sequence.oid == earlier.oid and sequence.generation != earlier.generation:
+                is_successor = earlier.oid not in draft.catalog.objects and sequence.oid not in self._then.objects
+                if sequence.oid == earlier.oid or (
+                    is_successor and sequence.owned_by_column == earlier.owned_by_column
+                ):
                     draft.put(sequences.advanced(environment, sequence, *self._sequence_position(earlier)))
 
     def _sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         row = self._environment.transaction.store.get(state_key(sequence.oid, sequence.generation), self._snapshot)
         return position_in(sequence, row)[:2]
 
-    def insert_rows(self, old: Table, table: Table) -> Work:
-        """Insert the rows of `old` into `table`, and check all constraints except foreign keys."""
+    def insert_rows(self, old: Table, table: Table, numbers: dict[int, int]) -> Work:
+        """Insert the rows of `old` into `table`, with the new OIDs in `numbers`. Check all but foreign keys."""
         environment, transaction = self._environment, self._environment.transaction
-        enforced = [each for each in table.constraints if each.kind != "c" or each.validated or old.oid == table.oid]
+        enforced = [each for each in table.constraints if each.kind != "c" or _must_hold(each, old, table)]
         columns = tuple([replace(each, generated=False) for each in table.columns])  # Keep their values.
         writer = table_rewrite.table_writer(environment, replace(table, constraints=tuple(enforced), columns=columns))
         decode, scan = table_decoder(old.columns), transaction.store.scan(*row_range(old.storage), self._snapshot)
+        values = Renumbering(self._then, numbers)
+        renumberers = [
+            (each.number - 1, found)
+            for each in columns
+            if numbers and not each.dropped and (found := values.renumberer(each.type))
+        ]
         while not scan.done:
             stored = [decode(value) for _, value in scan.fetch(table_rewrite.CHUNK_ROWS)]
             environment.require_retained(self._snapshot)
             rows = [[None if each.dropped else row[each.number - 1] for each in columns] for row in stored]
+            for place, renumber in renumberers:
+                for row in rows:
+                    row[place] = renumber(row[place])
             writer.insert_many(transaction, rows, environment.context)
             yield []
         for _ in make_readable(transaction):
@@ -244,6 +278,12 @@ class _Restoration:
         for index in self._draft.catalog.indexes_of(table):
             if index.is_maintained:
                 yield from table_rewrite.check_distinct(environment, table, index)
+
+
+def _must_hold(constraint: Constraint, old: Table, table: Table) -> bool:
+    """Check whether the rows of `old` must meet a constraint of `table`. They may violate one that was NOT VALID."""
+    is_new = old.oid == table.oid and all(each.oid != constraint.oid for each in old.constraints)
+    return constraint.validated or is_new
 
 
 def _own_oids(table: Table) -> Iterator[int]:

@@ -167,6 +167,9 @@ def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.Mo
     Path("run/.s.PGSQL.7").touch()
     assert discovery.local().port == server.port
     Path("boreal-data").unlink()
+    with pytest.raises(CommandError, match="nothing is running in boreal-cluster"):
+        discovery.local()
+    Path("boreal-cluster").rename("elsewhere")
     assert discovery.local().port == 7
 
 
