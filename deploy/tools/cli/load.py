@@ -37,7 +37,8 @@ def load(name: str | None, workload: str, users: int, seconds: int | None, web: 
 
     The command prints the throughput and latency of each region every second, or those of each node of a sandbox or
     host of a URL. It works in a new schema, boreal_load_…, which it drops if the final check passes. Its writes stay in
-    the journal, and appear in change streams. It finds the database as `boreal sql` does.
+    the journal, and appear in change streams. It finds the database as `boreal sql` does. The profile dsql-strict
+    refuses its tables.
 
     Exit status: 0 if every available region has all acknowledged writes; 1 otherwise.
     """

@@ -24,7 +24,7 @@ from deploy.tools.cli.history import show
 from deploy.tools.cli.undo import undo as undo_command
 from loadtest.postgresql import client
 from tests.frontend.stream.test_undo import Connection, commit, undo, undo_sql
-from tests.server import Server
+from tests.server import ScaleOut, Server
 
 pytestmark = pytest.mark.long
 
@@ -276,6 +276,30 @@ def test_concurrent_restorations_insert_the_rows_once(node: Server, db: Connecti
         with pytest.raises(errors.SerializationFailure):
             other.execute(f"{statements[0]} commit".encode())
     assert rows(db, "table t") == [(1,)]
+
+
+@pytest.mark.release
+@pytest.mark.needs_full_node("it starts its own gateways")
+def test_against_a_second_gateway() -> None:
+    setup = """drop schema public cascade; create schema public; create domain d int;
+        create table p (id int primary key); insert into p values (1);
+        create table t (id serial primary key, p d default 1 references p); insert into t default values"""
+    with ScaleOut(gateways=2) as cluster, cluster.gateways[0].connect() as one, cluster.gateways[1].connect() as other:
+        for loss in "drop table t", "truncate t":
+            for rival in None, "delete from p", "alter domain d add check (value > 5)":
+                commit(one, setup)
+                [restore] = undo_sql(one, commit(one, loss))
+                one.execute(f"begin isolation level repeatable read; {restore}".encode())
+                commit(other, rival or restore)
+                with pytest.raises(errors.SerializationFailure):
+                    one.execute("commit")
+        commit(one, setup)
+        lost, insert = commit(one, "truncate t"), "insert into t select from generate_series(1, 50)"
+        commit(other, insert)
+        undo(one, lost)
+        for each in one, other:
+            commit(each, insert)
+        assert rows(other, "select count(distinct id) from t") == [(151,)]
 
 
 def test_ddl_is_in_the_history(db: Connection) -> None:
