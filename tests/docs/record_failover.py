@@ -1,12 +1,13 @@
 """Records the README's failover as docs/failover.svg. Run `python -m tests.docs.record_failover` on an idle machine.
 
-Each line appears when the command printed it. Long lines are cut, and the server shows only its first line. A viewer
-without animation sees the final screen.
+Each line appears when the command printed it. Long lines are cut, the password is hidden, and the server shows only its
+first line. A viewer without animation sees the final screen.
 """
 
 from __future__ import annotations
 
 import html
+import re
 import tempfile
 import time
 from collections.abc import Iterator
@@ -31,11 +32,12 @@ def session(reader: Reader) -> Iterator[str]:
         process, lines = reader.spawn(command)
         processes.append(process)
         for line in lines:
-            yield line
+            yield re.sub(r":\w+@", ":PASSWORD@", line)
             if line.startswith("   4 s"):
                 yield f"$ {kill}    # in another terminal"
                 processes.append(reader.spawn(kill)[0])
-    assert [process.wait() for process in processes] == [0, 0, 0]
+    for process in processes:
+        assert process.wait() == 0, (process.args, process.communicate())
 
 
 def render(lines: list[tuple[float, str]]) -> str:
@@ -61,6 +63,8 @@ text{{font:13px Menlo,Consolas,monospace;white-space:pre;animation:{seconds:.1f}
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory, Reader(Path(directory)) as terminals:
-        began = time.monotonic()
-        recorded = [(time.monotonic() - began, line.rstrip()) for line in session(terminals)]
+        began, recorded = time.monotonic(), []
+        for printed in map(str.rstrip, session(terminals)):
+            print(printed)
+            recorded.append((time.monotonic() - began, printed))
     (ROOT / "docs/failover.svg").write_text(render(recorded), "utf-8")
