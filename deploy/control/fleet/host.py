@@ -286,6 +286,8 @@ class FleetHost:
             problems.append(str(error))
         ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
         hosts = await asyncio.gather(*[self._host_status(each, problems) for each in ordered])
+        lost = {host.region for host in ordered} - {host.region for host in ordered if host.name in links.present}
+        problems += [f"region {each} is unreachable; `boreal cluster list` shows what works" for each in sorted(lost)]
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
         awake = sorted({key for presence in links.present.values() for key in presence.demanded})
         return FleetStatus(
@@ -323,7 +325,7 @@ class FleetHost:
             elif len(releases) == 1 and placement.release not in ("", *releases):
                 outdated.append(key)  # the next upgrade must wait, or the cluster would skip a release
         for keys, what in (
-            (degraded, "fewer than three members are up"),
+            (degraded, "fewer than three voters are up"),
             (moving, "members have yet to move"),
             (outdated, "the new release has yet to run"),
         ):

@@ -293,7 +293,7 @@ class Router:
                 "08006",
                 "unable to accept connection, SNI was not received",
                 hint=f"Connect to the host name {self._settings.endpoint('ID')}, not to an address, with a driver that "
-                "supports server name indication (SNI), or use the URL from `boreal cluster url NAME`.",
+                "supports server name indication (SNI), or log in as ROLE.ID, as in `boreal cluster url NAME`.",
             )
         identifier = name.partition(".")[0]
         if self._supervisor.offer(identifier, accepted, client):

@@ -84,7 +84,9 @@ def prepare_directory(settings: ServiceSettings) -> None:
     """Check the settings and create the service's directory. Raise ConfigError or OSError."""
     settings.cluster_config()  # reports invalid settings before anything is changed
     os.umask(0o077)
-    settings.directory.mkdir(0o700, parents=True, exist_ok=True)
+    if not settings.directory.is_dir():
+        settings.directory.mkdir(0o700, parents=True, exist_ok=True)
+        (settings.directory / ".gitignore").write_text("*\n")  # It has secret keys, and is often in a project.
     if (settings.directory / "journal").exists():
         raise ConfigError(f"data_directory {settings.directory} belongs to a single node; the service needs its own")
 

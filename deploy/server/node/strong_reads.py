@@ -114,6 +114,5 @@ def _deliver(done: BarrierDone, verdict: Verdict | None) -> None:
 
 def read_error(verdict: Verdict) -> SqlError:
     """Build the client error (SQLSTATE 57P03) for a read whose node could not confirm that it is up to date."""
-    return SqlError(
-        "57P03", "this node cannot currently confirm that its data is up to date", detail=verdict.reason or None
-    )
+    message = "this node cannot currently confirm that its data is up to date"
+    return SqlError("57P03", message, detail=verdict.reason or None, hint="Retry, if possible in another region.")

@@ -213,6 +213,8 @@ def _refuse_fleet(directory: Path) -> None:
         context = click.get_current_context(silent=True)
         takes_name = context is not None and context.params.get("cluster", False) is None
         option = "--cluster NAME" if takes_name else f"the directory {directory}/clusters/ID/data"
+        if context is not None and context.command.name == "branch":
+            option = "`boreal cluster branch SOURCE NAME`"
         raise CommandError(
             f"{directory} belongs to `boreal serve`, which has many clusters",
             f"Choose one with {option}; `boreal cluster list` shows them.",

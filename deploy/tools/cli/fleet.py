@@ -78,8 +78,9 @@ def show_fleet(directory: Path, cluster: str | None, as_json: bool) -> NoReturn:
     """Print the hosts, the problems, and the nodes of a cluster if one is named, and exit. This wakes no cluster."""
     from deploy.control.fleet.commands import STATUS, ask
     from deploy.control.service.local_hosts import surviving_host
+    from deploy.control.service.settings import ADDRESSES_NAME, Addresses
 
-    found = ask(surviving_host(directory), STATUS, True)
+    found = ask(host := surviving_host(directory), STATUS, True)
     if cluster is not None:
         placed = {slot.cluster: each for each in found.placements for slot in each.slots}
         key = cluster  # an ID may be of any account
@@ -88,6 +89,9 @@ def show_fleet(directory: Path, cluster: str | None, as_json: bool) -> NoReturn:
         if key not in placed:
             raise CommandError(f"cluster {cluster} has no nodes", "Name an ACTIVE cluster, or `system`.")
         found.placements = [placed[key]]
+    if host != directory and not as_json:
+        console = msgspec.json.decode((host / ADDRESSES_NAME).read_bytes(), type=Addresses).api_url
+        click.echo(f"Until `boreal sandbox revive` or `boreal sandbox heal`, use the console at {console}.\n")
     exit_with_status(found, cluster, as_json)
 
 

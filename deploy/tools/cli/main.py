@@ -88,6 +88,14 @@ class _Commands(click.Group):
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), self.commands[name].get_short_help_str(120)) for name in names])
 
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return the command, or None. Raise UsageError for the name of a subcommand, which click would not suggest."""
+        if cmd_name not in self.commands and not ctx.resilient_parsing:
+            for group in (sandbox, cluster, fleet, service):
+                if cmd_name in group.commands:
+                    ctx.fail(f"No such command '{cmd_name}'. Did you mean `boreal {group.name} {cmd_name}`?")
+        return self.commands.get(cmd_name)
+
 
 def _show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
     """Print the version and exit. `click.version_option` would need the commit at the start of every command."""

@@ -278,7 +278,7 @@ def cluster_revive(names: tuple[str, ...], data: Path | None) -> None:
     found = _open_any(data)
     names = names or found.stopped()
     if not names:
-        click.echo("all nodes are already running")
+        click.echo("all nodes are already running; `boreal sandbox heal` ends a partition")
         return
     _each(names, found.start, "is starting")
     found.wait_until_ready(names)

@@ -22,6 +22,7 @@ _BACKSLASH_HINT = "Run the command in a terminal without SQL, or use psql."
 _ONE_WORD_STATEMENTS = ("abort", "analyze", "begin", "checkpoint", "commit", "end", "rollback", "select", "vacuum")
 _CONNECTION_OPTIONS = (
     cluster_option,
+    click.option("--region", metavar="NAME", help="Use only this region of the cluster [default: any that works]."),
     click.option("-d", "--database", metavar="NAME", help="Database to connect to [default: postgres]."),
     click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1]."),
     click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="N", help="Port [default with --host: 5433]."),
@@ -56,6 +57,7 @@ def find_target(
     node: str | None,
     socket: Path | None,
     cluster: str | None = None,
+    region: str | None = None,
     *,
     is_dsql_only: bool = False,
 ) -> Target:
@@ -70,10 +72,19 @@ def find_target(
         cluster, *urls = urls
     if cluster is not None:
         if urls or has_address or socket or node:
-            raise click.UsageError(f"cluster {cluster} excludes a URL, --host, --port, --socket or --node")
+            raise click.UsageError(
+                f"cluster {cluster} excludes a URL, --host, --port, --socket or --node, and another name; use --region"
+            )
         if not is_dsql_only:
             warn_of_ignored_variables("a cluster is named")
-        return dataclasses.replace(discovery.in_fleet(cluster, data, user), database=database or Target.database)
+        found = dataclasses.replace(discovery.in_fleet(cluster, data, user), database=database or Target.database)
+        if region is None:
+            return found
+        if region not in (places := found.places()):
+            raise CommandError(f"cluster {cluster} is not in {region}", f"Use --region {' or '.join(places)}.")
+        return dataclasses.replace(places[region], find_places=lambda target: {region: target})
+    if region is not None:
+        raise click.UsageError("--region requires the name of a cluster; `boreal cluster list` shows them")
     if len(urls) + has_address + (socket is not None) + (data is not None or node is not None) > 1:
         raise click.UsageError(
             "name the node in only one way: a URL, --host and --port, --socket, or --data and --node"
@@ -130,7 +141,9 @@ def sql(
     """
     urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
     texts = [each for each in arguments if each not in urls]
-    is_named = urls or any(connection[name] for name in ("cluster", "host", "port", "node", "socket"))
+    is_named = urls or any(
+        connection[name] for name in ("host", "port", "socket", *(() if commands else ("cluster", "node")))
+    )
     if texts and not is_named and is_cluster_name(texts[0]) and texts[0].lower() not in _ONE_WORD_STATEMENTS:
         urls.append(texts.pop(0))
     if len(texts) > (0 if commands else 1):

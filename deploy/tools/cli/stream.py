@@ -71,7 +71,9 @@ def stream(
         sources = [_at_url(name, **connection) for name in names]
     else:
         places = find_target(names, **connection).places()
-        sources = [(place, each) for place, target in places.items() for each in target.hosts()]
+        # The next source is in another region, because the hosts of one are usually cut off together.
+        rounds = itertools.zip_longest(*[target.hosts() for target in places.values()])
+        sources = [(place, host) for hosts in rounds for place, host in zip(places, hosts, strict=True) if host]
     if not all(target.http_url for _, target in sources):
         raise CommandError(
             "found no cluster or running node whose HTTP port is known",

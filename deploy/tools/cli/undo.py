@@ -24,7 +24,7 @@ class _Txid(click.IntRange):
 
 @click.command()
 @click.argument("txid", type=_Txid(1, 2**63 - 1), metavar="TXID")
-@click.argument("url", required=False)
+@click.argument("url", required=False, metavar="[CLUSTER|URL]")
 @click.option("-y", "--yes", is_flag=True, help="Apply the statements without asking.")
 @click.option("--dry-run", is_flag=True, help="Print all statements, and change nothing.")
 @connection_options

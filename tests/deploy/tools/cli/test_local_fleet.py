@@ -72,11 +72,26 @@ def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
         assert "shoq does not exist" in boreal("sql shoq -c 'TABLE t'", 1)
         assert "one of east, ohio, west" in boreal("sandbox kill ohio north", 1)
         assert "does not apply to a fleet" in boreal("sandbox pause ohio", 1)
+        for command, advice in {
+            "kill east": "boreal sandbox kill",
+            "sandbox revive": "boreal sandbox heal",
+            "sql shop --node ohio -c 'TABLE t'": "use --region",
+            "sql shop --cluster other -c 'TABLE t'": "another name",
+            "sql shop --region west -c 'TABLE t'": "--region east or ohio",
+            "sql --region east -c 'TABLE t'": "requires the name of a cluster",
+            "data undo shop 1": "TXID [CLUSTER|URL]",
+        }.items():
+            assert advice in boreal(command, None)
+        assert "boreal cluster branch" in paste(f"{BOREAL} data branch b", directory=tmp_path).stderr
+        port = boreal("sql shop --region ohio --plain 'SELECT inet_server_port()'")
+        assert f",127.0.0.1:{port.strip()}/" in url
+        assert Path("boreal-service/.gitignore").exists()
 
         boreal("sandbox kill east")
         write(1)
         wait_until(lambda: states() == {"east": "silent", "ohio": "up", "west": "up"})
-        assert "(shop)" in boreal("status", 1)
+        for text in ("(shop)", "region east is unreachable", "use the console at http://"):
+            assert text in boreal("status", 1)
         assert "witness" in boreal("status shop", 1)
         assert '{"id": 1}' in boreal("data history --cluster shop")
         both = f"{BOREAL} sql shop --plain 'TABLE t' && {BOREAL} data backup b --cluster shop"
