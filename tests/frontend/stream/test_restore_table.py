@@ -171,9 +171,9 @@ SURVIVALS = {
         "select has_table_privilege('bob', 't', 'insert') and not has_table_privilege('ann', 't', 'select')",
     ),
     "dropped role of policies": (
-        "create role went; create policy one on t to went using (true); create policy two on t to went, bob",
+        "create role went; create policy one on t to went using (true); create policy two on t to went, pg_monitor",
         "drop owned by went; drop role went",
-        "select roles = '{bob}' from pg_policies",
+        "select roles = '{pg_monitor}' from pg_policies",
     ),
     "code runs as the owner": (
         "create function f() returns bool immutable return true; alter table t add check (f()), owner to ann",

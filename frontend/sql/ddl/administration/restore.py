@@ -205,7 +205,7 @@ class _Restoration:
         environment, catalog = self._environment, self._draft.catalog
         principal = environment.context.principal
         self._require_same_types(table, own)
-        for privilege in "UC":
+        for privilege in ("U", "C"):
             principal.require_schema(names.schema_of(environment, table), privilege)
         if catalog.relation(table.schema, table.name) is not None:
             hint = "If it is not the restored table, rename it first with ALTER TABLE ... RENAME TO."
