@@ -65,13 +65,15 @@ def stream(
     after 10 minutes without progress. To resume later, pass the `cursor` of the last line to --from.
 
     The command finds a cluster, local node or sandbox as `boreal sql` does. For other nodes of one database, give the
-    URLs of their HTTP ports. PGPASSWORD and PGSSLROOTCERT apply to those.
+    URLs of their HTTP ports. PGDATABASE, PGUSER, PGPASSWORD and PGSSLROOTCERT apply to those.
     """
     if names and all(name.startswith(("http://", "https://")) for name in names):
         sources = [_at_url(name, **connection) for name in names]
     else:
         places = find_target(names, **connection).places()
-        sources = [(place, each) for place, target in places.items() for each in target.hosts()]
+        # The next source is in another region, because the hosts of one are usually cut off together.
+        rounds = itertools.zip_longest(*[target.hosts() for target in places.values()])
+        sources = [(place, host) for hosts in rounds for place, host in zip(places, hosts, strict=True) if host]
     if not all(target.http_url for _, target in sources):
         raise CommandError(
             "found no cluster or running node whose HTTP port is known",
@@ -95,12 +97,13 @@ def _at_url(url: str, user: str | None, database: str | None, **others: object) 
         )
     place, host = parts.netloc.rpartition("@")[2], parts.hostname or ""
     target = Target(host, parts.port or (443 if parts.scheme == "https" else 80), http_url=f"{parts.scheme}://{place}")
+    variables = variables_for(host)
     return place, replace(
         target,
-        user=user or unquote(parts.username or target.user),
+        user=user or unquote(parts.username or "") or variables.get("user", target.user),
         password=unquote(parts.password or ""),
-        database=database or target.database,
-        sslrootcert=variables_for(host).get("sslrootcert", ""),
+        database=database or variables.get("dbname", target.database),
+        sslrootcert=variables.get("sslrootcert", ""),
     )
 
 

@@ -24,7 +24,7 @@ class _Txid(click.IntRange):
 
 @click.command()
 @click.argument("txid", type=_Txid(1, 2**63 - 1), metavar="TXID")
-@click.argument("url", required=False)
+@click.argument("url", required=False, metavar="[CLUSTER|URL]")
 @click.option("-y", "--yes", is_flag=True, help="Apply the statements without asking.")
 @click.option("--dry-run", is_flag=True, help="Print all statements, and change nothing.")
 @connection_options
@@ -45,7 +45,7 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
 
     from deploy.tools.cli.sql_client import Client
 
-    with Client(find_target([url] if url else [], **connection)) as client:
+    with Client(find_target([] if url is None else [url], **connection)) as client:
         try:
             statements = [statement for (statement,) in client.run(f"SELECT * FROM sys.undo_sql({txid})")]
             shown = statements if dry_run else statements[:SHOWN_MAX]
