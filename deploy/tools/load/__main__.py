@@ -21,9 +21,10 @@ import signal
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 import gevent
 import psycopg
@@ -40,6 +41,7 @@ SESSION_SECONDS_MAX = 600.0
 UNAVAILABLE_SECONDS_MAX = 30.0
 """How long those steps wait for any place to answer, as during an election."""
 COLUMN_WIDTH = 44
+Result = TypeVar("Result")
 
 
 @dataclass
@@ -95,26 +97,26 @@ class Run:
             yield connection
             connection.commit()
 
-    def available(self) -> list[Place]:
-        """Return the places that answer a query. Exit if none does."""
-        deadline, found = time.monotonic() + UNAVAILABLE_SECONDS_MAX, list[Place]()
+    def where_available(self, work: Callable[[Place], Result], *, is_once: bool = False) -> dict[str, Result]:
+        """Run `work` in each place, or until it succeeds once. Skip the places that fail, and exit if all do."""
+        deadline, found = time.monotonic() + UNAVAILABLE_SECONDS_MAX, {}
         while True:
             for place in self.places:
                 try:
-                    with self._session(place) as connection:
-                        connection.execute("SELECT count(*) FROM pg_namespace")
-                    found.append(place)
-                except psycopg.Error as error:
+                    found[place.name] = work(place)
+                except psycopg.OperationalError as error:
                     place.note_error(error)
+                if found and is_once:
+                    break
             if found:
                 return found
             if not self.acknowledged or time.monotonic() > deadline:
                 sys.exit(f"Error: {self.places[0].last_error}\nCheck the database with `boreal status`.")
             time.sleep(RETRY_SECONDS)
 
-    def create_tables(self) -> None:
+    def create_tables(self, place: Place) -> None:
         """Create the schema and its tables, all or nothing."""
-        with self._session(self.available()[0]) as connection:
+        with self._session(place) as connection:
             for (name,) in connection.execute("SELECT pubname FROM pg_publication WHERE puballtables"):
                 sys.exit(f"Error: the subscribers of {name} would receive the load; name another database with -d.")
             connection.execute(f"CREATE SCHEMA {self.schema}; {RECEIPTS} {self._script}")
@@ -123,7 +125,7 @@ class Run:
         """Drop what `create_tables` has created. Without CASCADE, this fails if any other object depends on it."""
         tables = ", ".join(re.findall(r"CREATE TABLE (\w+)", RECEIPTS + self._script))
         with self._session(place) as connection:
-            connection.execute(f"DROP TABLE {tables}; DROP SCHEMA {self.schema}")
+            connection.execute(f"DROP TABLE IF EXISTS {tables}; DROP SCHEMA IF EXISTS {self.schema}")
 
     def problems(self, place: Place) -> list[str]:
         """Describe the acknowledged writes that a place lacks, and the totals that differ."""
@@ -204,7 +206,7 @@ def main(places: dict[str, dict[str, str]], workload: str, users: int, seconds: 
         gevent.spawn(stats_history, runner)  # for the charts
         echo(f"Locust's page: http://127.0.0.1:{page.server.server_port}")
     stopped = Event()
-    run.create_tables()
+    run.where_available(run.create_tables, is_once=True)
     handlers = [gevent.signal_handler(each, stopped.set) for each in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)]
     echo(f"Running the {workload} workload in the new schema {run.schema}. Ctrl-C ends it.\n")
     echo(" " * 8 + "".join([name.ljust(COLUMN_WIDTH) for name in places]).rstrip())
@@ -227,13 +229,13 @@ def _finish(run: Run) -> None:
         counts = ", ".join([f"{place.outcomes[each]:,} {each}" for each in ("committed", "retried", "failed")])
         pause = f"; at most {place.pause_seconds_max:.1f} s without a write" if place.pause_seconds_max else ""
         echo(f"{place.name}: {counts}{pause}" + f"\n  last error: {place.last_error}" * bool(place.last_error))
-    available = run.available()
-    if problems := [f"Error: in {place.name}, {each}." for place in available for each in run.problems(place)]:
+    available = run.where_available(run.problems)
+    if problems := [f"Error: in {name}, {each}." for name, found in available.items() for each in found]:
         sys.exit("\n".join([*problems, f"The schema {run.schema} was kept."]))
     for place in run.places if run.acknowledged else ():
         verdict = f"all {run.acknowledged.total():,} acknowledged writes are there, and the totals agree"
-        echo(f"Check in {place.name}: {verdict if place in available else 'skipped, because it is unavailable'}.")
-    run.drop_tables(available[0])
+        echo(f"Check in {place.name}: {verdict if place.name in available else 'skipped, because it is unavailable'}.")
+    run.where_available(run.drop_tables, is_once=True)
     if not run.acknowledged:
         sys.exit("Error: no write was acknowledged, so nothing could be checked.")
 
