@@ -1,6 +1,6 @@
 """Move the cluster of an older inventory into a fleet on the same hosts, following docs/guides/install.md.
 
-Method: the last build whose `boreal fleet deploy` deployed single clusters installs one on three hosts with systemd.
+Method: the last build whose `boreal hosts` deployed single clusters installs one on three hosts with systemd.
 """
 
 from __future__ import annotations
