@@ -132,6 +132,8 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "current_schemas": ("current_schemas(true)", "current_schemas(false)"),
     "inet_client_addr": ("inet_client_addr() is null = (inet_client_port() is null)",),
     "inet_client_port": ("inet_client_port() > 0 or inet_client_port() is null",),
+    "inet_server_addr": ("inet_server_addr() is not distinct from inet_client_addr()",),
+    "inet_server_port": ("inet_server_port() is null = (inet_client_port() is null)",),
     "mxid_age": ("pg_typeof(mxid_age('5'::xid))",),
     "obj_description": ("obj_description('every'::regclass)", "obj_description('every'::regclass, 'pg_class')"),
     # The usual keys would give results that depend on which other calls share the statement.
