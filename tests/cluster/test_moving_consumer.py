@@ -15,13 +15,14 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable, Generator, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import count
 from typing import Any
 
 import psycopg
 import pytest
 from psycopg import pq
+from psycopg.errors import CannotConnectNow
 
 from frontend.stream.cursors import format_lsn
 from tests.server import ScaleOut, Server
@@ -54,8 +55,12 @@ def value_of(gateway: Server, sql: str) -> Any:
 
 
 def wait_until(holds: Callable[[], object]) -> None:
+    """Wait for a condition. A gateway refuses its queries until it has noticed that its member has a quorum again."""
     watch = stopwatch()
-    while not holds():
+    while True:
+        with suppress(CannotConnectNow):
+            if holds():
+                return
         assert watch() < SECONDS_MAX
         time.sleep(0.05)
 

@@ -28,6 +28,7 @@ from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.session.commands.large_statements import TEXT_KEPT_MAX
 from frontend.session.commands.results import HELD_BYTES_MAX
 from tests.cluster import region_load
+from tests.cluster.test_moving_consumer import value_of, wait_until
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
 from tests.oracle import Oracle
 from tests.region import gateway_region, manager_first, region
@@ -572,6 +573,8 @@ def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(
     assert manager_first(nodes)[0] is not manager
     found = region_load.committed_count(manager, "tpcb")
     assert len(result.seconds) <= found <= len(result.seconds) + result.errors["40003"]
+    for node in others:  # They may have lost their only member.
+        wait_until(partial(value_of, node, "SELECT true"))
     after = region_load.Result()
     region_load.run(nodes, "tpcb", 1, after)
     assert not after.errors
