@@ -98,8 +98,13 @@ def main() -> int:
     began = time.monotonic()
     LOGS.mkdir(parents=True, exist_ok=True)
     with ThreadPoolExecutor(1) as background:
-        others = background.map(run, [name for name in names if name not in FOREGROUND])
-        results = [*[run(name) for name in names if name in FOREGROUND], *others]
+        others = {name: background.submit(run, name) for name in PARTS if name in names and name not in FOREGROUND}
+        results = [run("ci")] if "ci" in names else []
+        if "scenarios" in names:
+            if "hosts" in others:
+                others["hosts"].result()  # Each host has a cgroup, and together they leave the scenarios no CPU time.
+            results.append(run("scenarios"))
+        results += [each.result() for each in others.values()]
     has_passed = all(each for each, _ in results)
     print("", *[summary for _, summary in results], sep="\n")
     if left_out := [name for name in PARTS if name not in names]:
