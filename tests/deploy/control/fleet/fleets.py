@@ -55,8 +55,14 @@ class Fleet:
 
     def __init__(self, directory: Path, *regions: str, wan: str = "", **settings: object) -> None:
         self.root, self.regions, self.services = directory, regions, dict[int, Service]()
-        ports = free_ports(len(regions))
-        shared = {"fleet_host": "127.0.0.1", "fleet_seeds": [f"127.0.0.1:{port}" for port in ports[:2]], **settings}
+        # A host keeps its PostgreSQL port too, or each restart would change the fleet's state.
+        ports = free_ports(2 * len(regions))
+        self._pg_ports = ports[len(regions) :]
+        shared = {
+            "fleet_host": "127.0.0.1",
+            "fleet_seeds": [f"127.0.0.1:{port}" for port in ports[: min(2, len(regions))]],
+            **settings,
+        }
         region_count, hosts = len(set(regions)), []
         for number, region in enumerate(regions):
             own = {**shared, "region": region, "fleet_port": ports[number], "data_directory": str(self.data(number))}
@@ -96,7 +102,9 @@ class Fleet:
         def start(number: int) -> None:
             self.data(number).mkdir(parents=True, exist_ok=True)
             (self.data(number) / "fleet.key").write_bytes(self._key)
-            self.services[number] = Service(self.data(number).parent, "--config", str(self.config(number)))
+            self.services[number] = Service(
+                self.data(number).parent, "--config", str(self.config(number)), pg_port=self._pg_ports[number]
+            )
 
         with ThreadPoolExecutor(len(numbers)) as threads:
             list(threads.map(start, numbers))
