@@ -14,6 +14,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from ipaddress import IPv4Address
 
 import pytest
 import uvloop
@@ -21,7 +22,8 @@ import uvloop
 from journal.runtime.host import SystemNetwork
 
 NAMESPACE = f"boreal{os.getpid()}"
-OUTSIDE, INSIDE = "10.213.77.1", "10.213.77.2"
+OUTSIDE, INSIDE = (str(IPv4Address("10.212.0.0") + 4 * (os.getpid() % 2**16) + host) for host in (1, 2))
+"""Each process has its own subnet. Otherwise the link of another worker, or of a killed run, would take the packets."""
 SILENCE_SECONDS_MAX = 6.0
 """The 3 s timeout, plus one keepalive interval and a margin for slow machines."""
 
@@ -59,9 +61,9 @@ def namespace() -> Iterator[str]:
         pytest.skip("no right to make a network namespace")
     try:
         ip("link", "add", link, "type", "veth", "peer", "name", far, "netns", NAMESPACE)
-        ip("addr", "add", f"{OUTSIDE}/24", "dev", link)
+        ip("addr", "add", f"{OUTSIDE}/30", "dev", link)
         ip("link", "set", link, "up")
-        ip("-n", NAMESPACE, "addr", "add", f"{INSIDE}/24", "dev", far)
+        ip("-n", NAMESPACE, "addr", "add", f"{INSIDE}/30", "dev", far)
         ip("-n", NAMESPACE, "link", "set", far, "up")
         yield far
     except subprocess.CalledProcessError:
