@@ -58,8 +58,11 @@ PARTS = {
     "local-gateway": Part(ON_EACH_NODE, "not release", 0, "LOCAL_GATEWAY"),
     "portable": Part(ON_EACH_NODE, "not release", 0, "PORTABLE"),
 }
-FOREGROUND = ("ci", "scenarios")
-"""These parts keep the CPUs busy. The others often wait, so they run in the background, one at a time."""
+STAGES = (("scenarios", "products", "gateways", "local-gateway", "portable"), ("ci", "hosts"))
+"""The first part of a stage keeps the CPUs busy. The others often wait, so they run beside it, one at a time.
+
+The hosts do not run beside the scenarios: each host has a cgroup, and together they would take most of the CPU time.
+"""
 
 
 def run(name: str) -> tuple[bool, str]:
@@ -97,14 +100,11 @@ def main() -> int:
     commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
     began = time.monotonic()
     LOGS.mkdir(parents=True, exist_ok=True)
+    results = []
     with ThreadPoolExecutor(1) as background:
-        others = {name: background.submit(run, name) for name in PARTS if name in names and name not in FOREGROUND}
-        results = [run("ci")] if "ci" in names else []
-        if "scenarios" in names:
-            if "hosts" in others:
-                others["hosts"].result()  # Each host has a cgroup, and together they leave the scenarios no CPU time.
-            results.append(run("scenarios"))
-        results += [each.result() for each in others.values()]
+        for first, *rest in STAGES:
+            others = background.map(run, [name for name in rest if name in names])
+            results += [run(first), *others] if first in names else others
     has_passed = all(each for each, _ in results)
     print("", *[summary for _, summary in results], sep="\n")
     if left_out := [name for name in PARTS if name not in names]:
