@@ -100,7 +100,7 @@ def main() -> int:
     commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
     began = time.monotonic()
     LOGS.mkdir(parents=True, exist_ok=True)
-    results = []
+    results: list[tuple[bool, str]] = []
     with ThreadPoolExecutor(1) as background:
         for first, *rest in STAGES:
             others = background.map(run, [name for name in rest if name in names])
