@@ -16,7 +16,7 @@ import contextlib
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from pathlib import Path
@@ -29,6 +29,7 @@ from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.state import DIGEST_KEY, PAGE_ROWS, Changes, Digest, Row, State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.clusters import SYSTEM
+from deploy.control.service.tables import Record, Table
 from deploy.server.admin.api import read_control_file
 from journal import system
 from journal.channel import Kind
@@ -97,6 +98,10 @@ class Control:
         links.announce(digest=state.digest.value)
         links.serve(_ROWS, lambda cursor: state.rows_after(*cursor))
         links.on_change.append(tasks.repeat("copy the fleet's state", self._follow))
+
+    def read(self, table: Table[Record]) -> Mapping[str, Record]:
+        """Return this host's copy of a table, by name."""
+        return self.state.read(table)
 
     async def refresh(self) -> None:
         """Bring the copy up to every commit that has been acknowledged. Raise Unavailable if there is no quorum."""

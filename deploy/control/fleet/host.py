@@ -40,6 +40,7 @@ from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
+from deploy.control.service.tables import Tables
 from deploy.server.config import ConfigError
 from deploy.server.sandbox.faults import Faults, FaultyNetwork
 from journal.channel import Kind
@@ -103,6 +104,7 @@ class FleetHost:
         presence = Presence(own.name, (own.address, own.port), shared_settings(settings), state.version)
         links = self._links = Links(presence, contexts, tasks, _network(settings, tasks))
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
+        self.tables: Tables = control
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
         orders = MemberOrders(state, links, store)
         self._repair = Repair(settings, control, links, tasks, store, supervisor, orders)

@@ -25,6 +25,8 @@ import msgspec
 from cryptography.fernet import Fernet
 
 from deploy.control.service.clusters import Cluster, Role
+from deploy.control.service.tables import Changes as Changes
+from deploy.control.service.tables import TableCache
 from deploy.server.certificates import derive_secret
 from frontend.wire.auth.access_keys import AccessKey
 
@@ -137,9 +139,6 @@ class Placement(msgspec.Struct, frozen=True):
         return [each for each in nodes if each.slot == node.slot and each.number != node.number]
 
 
-Table = Literal["host", "cluster", "placement", "key"]
-Changes = dict[tuple[Table, str], Any]
-"""New records by table and name. None deletes one."""
 _TYPES: dict[str, type] = {"host": Host, "cluster": Cluster, "placement": Placement, "key": AccessKey}
 
 
@@ -184,6 +183,7 @@ class State:
         version: 0 until the host has joined.
         deleted: The names of the placements that have been deleted.
         node_counts: The number of nodes by host.
+        read: Returns the records of any further `Table`.
     """
 
     def __init__(self, directory: Path, fleet_key: bytes) -> None:
@@ -199,6 +199,8 @@ class State:
         self._tables: dict[str, dict[str, Any]] = dict(
             zip(_TYPES, (self.hosts, self.clusters, self.placements, self.keys), strict=True)
         )
+        self._others = TableCache()
+        self.read = self._others.read
         # The secrets of access keys must not be readable in the system cluster's journal and backups.
         self._cipher = Fernet(base64.urlsafe_b64encode(derive_secret(fleet_key, "access keys")))
         self._thread = ThreadPoolExecutor(1)
@@ -215,7 +217,7 @@ class State:
         self._thread.shutdown()
         self._file.close()
 
-    def encode(self, version: int, changes: Mapping[tuple[Table, str], object]) -> list[Row]:
+    def encode(self, version: int, changes: Mapping[tuple[str, str], object]) -> list[Row]:
         """Return the rows of a commit."""
         rows = []
         for (table, name), record in changes.items():
@@ -264,6 +266,7 @@ class State:
         for each in (*self._tables.values(), self.node_counts):
             each.clear()
         self.deleted.clear()
+        self._others.clear()
         self.digest = Digest()
         self._remember(rows)
 
@@ -286,7 +289,8 @@ class State:
             self.version = row.version
             table, _, name = row.key.partition("/")
             if (records := self._tables.get(table)) is None:
-                continue  # the digest, or a table that a later release has added
+                self._others.put(table, name, row.body)
+                continue
             if isinstance(old := records.pop(name, None), Placement):
                 self.node_counts.subtract(node.host for node in old.all_nodes)
             if row.body:

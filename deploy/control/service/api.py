@@ -13,10 +13,10 @@ import logging
 import socket
 import time
 import uuid
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import Protocol
+from typing import Any, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -25,7 +25,15 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from deploy.control.service.audit import AuditLog, Entry, Identity
 from deploy.control.service.console import ServiceConsole
-from deploy.control.service.model import ALL_OPERATIONS, POLLED_OPERATIONS, ApiError, Shape, decode_request, invalid
+from deploy.control.service.model import (
+    ALL_OPERATIONS,
+    POLLED_OPERATIONS,
+    ApiError,
+    Operation,
+    Shape,
+    decode_request,
+    invalid,
+)
 from deploy.control.service.operations import Caller, Response
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
@@ -62,6 +70,19 @@ class Calls(Protocol):
         """Carry out a request."""
 
 
+class AwsService(NamedTuple):
+    """One of AWS's APIs. Its calls are authenticated, validated, limited and audited like DSQL's.
+
+    Attributes:
+        name: Its name in signatures, such as `backup`.
+        call: Authorizes and carries out a request. It raises ApiError to refuse it.
+    """
+
+    name: str
+    operations: Mapping[str, Operation]
+    call: Callable[[Any, Caller], Awaitable[Response]]
+
+
 @asynccontextmanager
 async def serve_api(
     settings: ServiceSettings,
@@ -70,8 +91,9 @@ async def serve_api(
     sockets: Sequence[socket.socket],
     tls: ServerTls,
     routes: Sequence[web.RouteDef] = (),
+    services: Sequence[AwsService] = (),
 ) -> AsyncIterator[HttpConnections]:
-    """Serve the API, the console and further `routes` on listening sockets.
+    """Serve the API, the console and further `routes` and `services` on listening sockets.
 
     Yield the connections, whose `tls` can be replaced. Leave the context before the supervisor stops.
     """
@@ -83,9 +105,11 @@ async def serve_api(
     application.router.add_routes([*console.routes, *routes])
     application.router.add_get("/ready/{identifier:[a-z0-9]{26}}", partial(_ready, supervisor))
     application.on_shutdown.append(console.close)
-    for name, (method, path, _) in ALL_OPERATIONS.items():
-        application.router.add_route(method, path, partial(handler.handle, name))
-    application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))
+    dsql = AwsService("dsql", ALL_OPERATIONS, operations.call)
+    for service in (dsql, *services):
+        for name, (method, path, _) in service.operations.items():
+            application.router.add_route(method, path, partial(handler.handle, service, name))
+    application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, dsql, _UNKNOWN))
     # With decompression, a few megabytes from an unauthenticated client would cost seconds of CPU time.
     runner = web.AppRunner(
         application, access_log=None, logger=request_logger(), shutdown_timeout=DRAIN_SECONDS, auto_decompress=False
@@ -119,12 +143,12 @@ class _Handler:
         self._minute, self._polls = 0.0, set[bytes]()
         self._turn = asyncio.Lock()
 
-    async def handle(self, name: str, request: web.Request) -> web.Response:
+    async def handle(self, service: AwsService, name: str, request: web.Request) -> web.Response:
         authorization = request.headers.get("Authorization", "")
-        signed_for = (region for region in self._operations.regions if f"/{region}/dsql/" in authorization)
+        signed_for = (region for region in self._operations.regions if f"/{region}/{service.name}/" in authorization)
         entry = Entry(
             event_time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-            event_source="dsql.amazonaws.com",
+            event_source=f"{service.name}.amazonaws.com",
             event_name=name,
             aws_region=next(signed_for, self._settings.region),
             request_id=str(uuid.uuid4()),
@@ -135,7 +159,7 @@ class _Handler:
         )
         status, headers = 200, {"x-amzn-RequestId": entry.request_id, "Cache-Control": "no-store"}
         try:
-            response = await self._call(name, request, entry)
+            response = await self._call(service, name, request, entry)
             entry.response_elements = None if entry.read_only else response
         except Exception as caught:
             error = _as_api_error(caught, entry)
@@ -154,7 +178,7 @@ class _Handler:
         self._polls.add(msgspec.json.encode((entry.user_identity, entry.source_address, entry.request_parameters)))
         return len(self._polls) > count
 
-    async def _call(self, name: str, request: web.Request, entry: Entry) -> Response:
+    async def _call(self, service: AwsService, name: str, request: web.Request, entry: Entry) -> Response:
         """Carry out a call, and add its caller and its parameters to the audit entry as they become known."""
         if self._settings.api_uses_tls and not request.secure:
             raise ApiError("AccessDeniedException", "TLS is required: use an endpoint URL that starts with https://")
@@ -164,20 +188,22 @@ class _Handler:
             raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
         except (OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError):  # the last: the client has left
             raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
-        key = verify_request(request.method, request.raw_path, request.headers, body, self._keys, entry.aws_region)
+        key = verify_request(
+            request.method, request.raw_path, request.headers, body, self._keys, entry.aws_region, service.name
+        )
         entry.user_identity = Identity(key.id, key.principal, key.account)
         if name == _UNKNOWN:
             raise invalid(f"{request.method} {request.path} is not an operation of this API", "unknownOperation")
         # The signature takes a plus sign literally, unlike a form.
         query = parse_qsl(request.raw_path.partition("?")[2].replace("+", "%2B"), keep_blank_values=True)
-        entry.request_parameters = decoded = decode_request(name, request.match_info, query, body)
+        entry.request_parameters = decoded = decode_request(service.operations[name], request.match_info, query, body)
         if self._call_count >= CALLS_MAX:
             raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
         self._call_count += 1
         try:
             async with self._turn:  # one call starts per iteration, or hundreds of large policies would stall routing
                 await asyncio.sleep(0)
-            return await self._operations.call(
+            return await service.call(
                 decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships)
             )
         finally:

@@ -11,11 +11,13 @@ import asyncio
 import logging
 import os
 import time
+import uuid
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
 from journal.durable_files import fsync_directory
 
 logger = logging.getLogger(__name__)
@@ -51,6 +53,28 @@ class Entry(msgspec.Struct, rename="camel", omit_defaults=True):
     error_message: str | None = None
     unauthenticated_calls_omitted: int = 0
     event_count: int = 1
+    recipient_account_id: str = ""
+
+
+def record_action(
+    directory: Path, name: str, parameters: dict[str, str], *, account: str = DEFAULT_ACCOUNT, actor: str = "operator"
+) -> None:
+    """Write a durable entry for an action that is not an API call. Any process may call this; it waits for one fsync.
+
+    Args:
+        directory: The service's directory.
+        name, parameters: The event's name, such as `DrainHost`, and its details, which must contain no secret.
+        account: The account that can look the entry up.
+        actor: `operator`, or `host/NAME` for an action that a host has decided on.
+    """
+    now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    entry = Entry(now, "boreal", name, "", str(uuid.uuid4()), "", "", False, Identity(arn=actor), parameters)
+    entry.recipient_account_id = account
+    line = msgspec.json.encode(entry) + b"\n"
+    try:
+        AuditLog(directory, 1 << 62)._append(line, is_durable=True)
+    except OSError as error:
+        logger.error("could not write to the audit log: %s: %s", error, line.decode().rstrip())
 
 
 class AuditLog:

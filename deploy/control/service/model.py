@@ -39,7 +39,6 @@ class ApiError(BorealError):
     """An error of the model, or one that all AWS APIs have. `members` are the members of its body besides `message`."""
 
     STATUSES = {
-        "ValidationException": 400,
         "ServiceQuotaExceededException": 402,
         "AccessDeniedException": 403,
         "InvalidSignatureException": 403,
@@ -54,7 +53,7 @@ class ApiError(BorealError):
     def __init__(self, name: str, message: str, **members: str) -> None:
         super().__init__(message)
         self.name = name
-        self.status = self.STATUSES[name]
+        self.status = self.STATUSES.get(name, 400)
         self.members = members
 
 
@@ -336,9 +335,11 @@ UNSUPPORTED_MEMBERS = {
 }
 
 
-def decode_request(name: str, path: Mapping[str, str], query: Iterable[tuple[str, str]], body: bytes) -> Shape:
-    """Validate the parameters of the operation `name` and return its request. Raise ApiError if they are invalid."""
-    method, _, request = ALL_OPERATIONS[name]
+def decode_request(
+    operation: Operation, path: Mapping[str, str], query: Iterable[tuple[str, str]], body: bytes
+) -> Shape:
+    """Validate the parameters of an operation and return its request. Raise ApiError if they are invalid."""
+    method, _, request = operation
     members: dict[str, Any] = {}
     for key, text in query:
         if key == "tagKeys":
@@ -353,8 +354,8 @@ def decode_request(name: str, path: Mapping[str, str], query: Iterable[tuple[str
         if members.pop(member, None) not in (None, default):
             raise invalid(f"{member} is not supported: {reason}")
     try:
-        return msgspec.convert(members | dict(path), request, strict=method == "POST")
+        return msgspec.convert(members | dict(path), request, strict=method in ("POST", "PUT"))
     except msgspec.ValidationError as error:
         problem, _, place = str(error).partition(" - at ")
         problem = problem.replace("`str` matching regex", "a string that matches").replace("\\\\Z", "$")
-        raise invalid(f"invalid {place.replace('$.', '') or name}: {problem}".replace("`", "")) from error
+        raise invalid(f"invalid {place.replace('$.', '') or request.__name__}: {problem}".replace("`", "")) from error

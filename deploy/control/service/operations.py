@@ -56,17 +56,21 @@ class Caller(NamedTuple):
     memberships: Memberships = NO_MEMBERSHIPS
 
     def may(self, action: str, arn: str, policy: str = "") -> bool:
-        """Check whether the caller may perform `dsql:ACTION` on a resource that has this policy document."""
+        """Check whether the caller may perform `[SERVICE:]ACTION` on a resource that has this policy document."""
         parsed = parse_policy(policy) if policy else None
-        return is_allowed(self.key, f"dsql:{action}", arn, self.address, parsed, self.memberships)
+        return is_allowed(self.key, _qualified(action), arn, self.address, parsed, self.memberships)
 
     def require(self, action: str, arn: str, policy: str = "") -> None:
         """Raise AccessDeniedException unless the caller may perform the action."""
         if not self.may(action, arn, policy):
             raise ApiError(
                 "AccessDeniedException",
-                f"User: {self.key.principal} is not authorized to perform: dsql:{action} on resource: {arn}",
+                f"User: {self.key.principal} is not authorized to perform: {_qualified(action)} on resource: {arn}",
             )
+
+
+def _qualified(action: str) -> str:
+    return action if ":" in action else f"dsql:{action}"
 
 
 class Records(Protocol):

@@ -24,7 +24,7 @@ from typing import Any, Protocol
 import msgspec
 import sdnotify
 
-from deploy.control.service.api import Calls, serve_api
+from deploy.control.service.api import AwsService, Calls, serve_api
 from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.isolation import public_environment
@@ -40,6 +40,7 @@ from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.control.service.stream_host import StreamHost
 from deploy.control.service.supervisor import Destinations, Supervisor
+from deploy.control.service.tables import LocalTables, Tables
 from deploy.server import logs
 from deploy.server.admin.api import SERVICE_SOCKET_NAME
 from deploy.server.certificates import LocalTls, derive_secret, ensure_local_tls
@@ -64,6 +65,7 @@ class Fleet(Adopter, Protocol):
     """A host's part in a fleet (`deploy.control.fleet.host`). It calls `on_regions` when `calls.regions` changes."""
 
     calls: Calls
+    tables: Tables
     destinations: Destinations
     on_regions: Callable[[], None]
 
@@ -160,6 +162,7 @@ async def _serve(
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
+        tables = fleet.tables if fleet else LocalTables(settings.directory)
         monitor = Monitor(store, supervisor, maintenance)
         calls = (
             fleet.calls
@@ -193,8 +196,9 @@ async def _serve(
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
         routes = ServiceMetrics(settings, store, supervisor).routes
+        services = _aws_services(settings, calls, tables)
         api = await closing.enter_async_context(
-            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes)
+            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes, services)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         tasks.append(spawn(maintenance.run()))
@@ -205,6 +209,11 @@ async def _serve(
         ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         notifier.notify("STOPPING=1")
         ended.pop().result()  # raises the error of a task that has failed
+
+
+def _aws_services(settings: ServiceSettings, calls: Calls, tables: Tables) -> list[AwsService]:
+    """Return the services on the API port besides DSQL."""
+    return []
 
 
 async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncExitStack) -> list[socket.socket]:

@@ -154,7 +154,13 @@ def verify_token(token: str, keys: AccessKeys, region: str) -> SignedToken:
 
 
 def verify_request(
-    method: str, raw_path: str, headers: Mapping[str, str], body: bytes, keys: AccessKeys, region: str
+    method: str,
+    raw_path: str,
+    headers: Mapping[str, str],
+    body: bytes,
+    keys: AccessKeys,
+    region: str,
+    service: str = "dsql",
 ) -> AccessKey:
     """Verify the signature of an API request and return the key that signed it.
 
@@ -174,7 +180,9 @@ def verify_request(
         if algorithm != ALGORITHM or "host" not in signed:
             raise NotSigned
         request = _Request(method, path, _decode(query), signed, body)
-        key, issued_at = _verify(request, given["Credential"], present["x-amz-date"], given["Signature"], keys, region)
+        key, issued_at = _verify(
+            request, given["Credential"], present["x-amz-date"], given["Signature"], keys, region, service
+        )
     except (KeyError, ValueError):
         raise NotSigned from None
     _require_current(issued_at, CLOCK_SECONDS_MAX)
@@ -182,17 +190,17 @@ def verify_request(
 
 
 def _verify(
-    request: _Request, credential: str, date: str, signature: str, keys: AccessKeys, region: str
+    request: _Request, credential: str, date: str, signature: str, keys: AccessKeys, region: str, service: str = "dsql"
 ) -> tuple[AccessKey, float]:
     """Return the signing key and the time of signing. Raise ValueError if the request is malformed."""
     issued_at = datetime.strptime(date, "%Y%m%dT%H%M%S%z").timestamp()
     key_id, _, scope = credential.partition("/")
-    if scope != _scope(date, region):
-        raise InvalidSignature(f"Credential should be scoped to a valid region, such as {region}, and to 'dsql'.")
+    if scope != _scope(date, region, service):
+        raise InvalidSignature(f"Credential should be scoped to a valid region, such as {region}, and to '{service}'.")
     key = keys.find(key_id)
     if key is None:
         raise InvalidSignature("The security token included in the request is invalid.", "UnrecognizedClientException")
-    if not hmac.compare_digest(request.signature(key.secret, date, region).encode(), signature.encode()):
+    if not hmac.compare_digest(request.signature(key.secret, date, region, service).encode(), signature.encode()):
         raise InvalidSignature(
             "The request signature we calculated does not match the signature you provided. Check your secret access "
             "key and signing method."

@@ -1,0 +1,35 @@
+"""Records of a new type are durable, on a plain service and in a host's copy of the control state."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from pathlib import Path
+
+from deploy.control.fleet.state import State
+from deploy.control.service.tables import Changes, LocalTables, Table
+
+COUNTS = Table("count", int)
+
+
+def test_concurrent_changes_are_serialized_and_durable(tmp_path: Path) -> None:
+    tables = LocalTables(tmp_path)
+
+    def increment() -> Changes:
+        return {("count", "a/b"): tables.read(COUNTS)["a/b"] + 1, ("count", "c"): None}
+
+    async def run() -> None:
+        await tables.change(lambda: {("count", "a/b"): 0, ("count", "c"): 0})
+        await asyncio.gather(*[tables.change(increment) for _ in range(3)])
+
+    asyncio.run(run())
+    assert tables.read(COUNTS) == LocalTables(tmp_path).read(COUNTS) == {"a/b": 3}
+
+
+def test_the_control_state_keeps_any_table(tmp_path: Path) -> None:
+    with closing(State(tmp_path, bytes(32))) as state:
+        asyncio.run(state.apply(state.encode(1, {("count", "a/b"): 1, ("count", "c"): 2})))
+    with closing(State(tmp_path, bytes(32))) as state:
+        assert state.read(COUNTS) == {"a/b": 1, "c": 2}
+        asyncio.run(state.apply(state.encode(2, {("count", "a/b"): 3, ("count", "c"): None})))
+        assert state.read(COUNTS) == {"a/b": 3}
