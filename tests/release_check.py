@@ -59,9 +59,9 @@ PARTS = {
     "portable": Part(ON_EACH_NODE, "not release", 0, "PORTABLE"),
 }
 STAGES = (("scenarios", "products", "gateways", "local-gateway", "portable"), ("ci", "hosts"))
-"""The first part of a stage keeps the CPUs busy. The others often wait, so they run beside it, one at a time.
+"""The first part of a stage keeps the CPUs busy. The others often wait, so they run meanwhile, one at a time.
 
-The hosts do not run beside the scenarios: each host has a cgroup, and together they would take most of the CPU time.
+The hosts do not run with the scenarios: each host has a cgroup, and together they would take most of the CPU time.
 """
 
 
