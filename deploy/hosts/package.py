@@ -216,7 +216,7 @@ def prune_script(*kept: str) -> str:
 
 
 def _requirements(further: Collection[str] = ()) -> list[str]:
-    """List the direct dependencies of Boreal and of its extras `analytics` and `backup`, and `further`.
+    """List the direct dependencies of Boreal and of its extras `analytics`, `backup` and `traces`, and `further`.
 
     A further package that the lock file lacks is pinned to the locally installed version.
     """
@@ -228,7 +228,7 @@ def _requirements(further: Collection[str] = ()) -> list[str]:
     found = set()
     for requirement in map(Requirement, importlib.metadata.requires(DISTRIBUTION) or ()):
         marker, requirement.marker = requirement.marker, None
-        if marker is None or any(marker.evaluate({"extra": extra}) for extra in ("analytics", "backup")):
+        if marker is None or any(marker.evaluate({"extra": extra}) for extra in ("analytics", "backup", "traces")):
             found.add(str(requirement))
     locked = {line.partition("==")[0] for line in (SOURCE / LOCK).read_text("utf-8").splitlines()}
     for name in map(canonicalize_name, further):

@@ -70,6 +70,7 @@ class SessionRow(msgspec.Struct, array_like=True):
     awaits_read: bool = False  # The statement is waiting for a storage node
     server_address: str | None = None
     server_port: int | None = None
+    principal: str | None = None  # The ARN of the signer of the session's IAM token
 
 
 class WebhookRow(NamedTuple):

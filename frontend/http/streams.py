@@ -212,6 +212,7 @@ class Stream:
         session = SessionRow(
             startup.process_id, *self.reader, "", startup.client_address, startup.client_port, started_us, None,
             started_us, started_us, "active", self._query, (None, None, None), is_sender=True,
+            principal=startup.principal,
         )  # fmt: skip
         state = "streaming" if self._follower.is_at_end else "catchup"
         return SenderRow(session, state, (self._cursor.lsn + 1, None, None, None), (None, None, None), None)

@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from frontend.columnar.files import ColumnFiles
+    from frontend.services.statement_traces import StatementTrace
+    from frontend.wire.session_contract import Startup
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,6 +140,7 @@ class Services:
                 self.slots, backend.stream.log, bytes_max=options.slot_bytes_max, retention_us=options.retention_us
             )
         self.notifications = Notifications(view)
+        self.export_trace: Callable[[Startup, StatementTrace], None] | None = None  # None: no session is traced
         self.statement_statistics = StatementStatistics()
         self.usage = Usage(
             node_id,

@@ -44,10 +44,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Literal, Protocol
+from typing import TYPE_CHECKING, Literal, Protocol
 
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone, StrongReads
+
+if TYPE_CHECKING:
+    from frontend.wire.auth.admission import IamSession
 
 TransactionStatus = Literal["I", "T", "E"]
 """The status in ReadyForQuery: idle, in a transaction block, or in a failed transaction block."""
@@ -72,6 +75,7 @@ class Startup:
         authentication: The method that authenticated the client; see `frontend.wire.auth.hba.Method`.
         is_revoked: Returns whether the client's password or token has been changed or revoked since login.
         principal: The ARN of the IAM principal whose token the client sent, or None for another method.
+        iam: The login, if its rule has the method `iam`. Unlike `is_revoked`, it moves to other nodes.
     """
 
     user: str
@@ -90,6 +94,7 @@ class Startup:
     principal: str | None = None
     server_address: str | None = None
     server_port: int | None = None
+    iam: IamSession | None = None
 
 
 class Connection(Protocol):

@@ -29,6 +29,7 @@ from frontend.types.characters import truncate_name
 from frontend.wire.auth import scram
 from frontend.wire.auth.admission import Authenticator, note_refusal
 from frontend.wire.auth.hba import SECRET_METHODS, AccessRule, Caller
+from frontend.wire.auth.sigv4 import SignedToken
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
@@ -510,7 +511,7 @@ class StartupHandler(asyncio.Protocol):
         else:
             assert self._startup is not None
             self._startup = replace(self._startup, is_revoked=credential.is_revoked, principal=credential.principal)
-            self._resume(self._authenticated)
+            self._resume(partial(self._authenticated, credential.token))
 
     def _origin(self) -> str:
         """Return the client's origin for login throttling: its network, or its uid on a Unix socket.
@@ -532,9 +533,13 @@ class StartupHandler(asyncio.Protocol):
         self._write(messages.authentication_sasl_final(final))
         self._authenticated()
 
-    def _authenticated(self) -> None:
+    def _authenticated(self, token: SignedToken | None = None) -> None:
         """Hand the transport over to a `PostgresConnection`."""
         assert self._startup is not None
+        assert self._rule is not None
+        assert self._caller is not None
+        if self._rule.method == "iam":
+            self._startup = replace(self._startup, iam=self._listener.admission.iam_session(self._caller, token))
         if self._startup.is_revoked():  # The client decides how long the exchange takes.
             raise scram.password_failure(self._startup.user)
         self._done = True

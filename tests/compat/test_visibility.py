@@ -24,7 +24,7 @@ PUBLICLY_READABLE = {
     "sys.jobs": "what others have asked for without its details",
     "sys.ranges": "has rows for members of pg_read_all_stats only",
     "sys.schema_changes": "changes of objects that the role owns",
-    "sys.sessions": "process IDs, which pg_stat_activity shows every role, too, and their nodes",
+    "sys.sessions": "process IDs, which pg_stat_activity shows every role, too, their nodes, and its own principals",
     "sys.settings": "a role's own settings, without those that pg_settings hides",
     "sys.statements": "those of the roles whose sessions the role may see",
     "sys.storage": "names and sizes, which pg_class and pg_relation_size show every role, too",

@@ -48,6 +48,7 @@ from deploy.control.service.channel import (
     Stopping,
     Wake,
 )
+from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.idle_sessions import IdleSessions
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.control.service.node_load import LoadMeter
@@ -104,6 +105,8 @@ def run_cluster(start: Start, channel: Channel) -> NoReturn:
     with contextlib.suppress(OSError):  # a sandbox may forbid it
         # When memory runs out, the kernel should kill one cluster and not the service with all of them.
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))
+    if start.config.cluster_id == SYSTEM:
+        os.environ["OTEL_SDK_DISABLED"] = "true"  # its statements are the hosts' own polling
     uvloop.run(_run(start, channel))
 
 

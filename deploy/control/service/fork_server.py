@@ -30,6 +30,7 @@ from deploy.control.service.channel import CLUSTER_CODEC, SERVICE_CODEC, Forked,
 from deploy.control.service.isolation import DATA_NAME, release
 from deploy.server.confinement import Confinement, enter
 from deploy.server.keys.fscrypt import read_wrapped_key, remove_key
+from deploy.server.node.process import load_tracing
 from frontend.offload.channel import PICKLE, Channel
 from frontend.offload.child_process import ChildProcess
 from journal.errors import BorealError
@@ -251,4 +252,5 @@ def preload() -> None:
     for name in names:
         with contextlib.suppress(ModuleNotFoundError):  # it needs an extra, which the node reports on first use
             importlib.import_module(name)
+    load_tracing()
     gc.freeze()  # a collection in a cluster would otherwise copy the shared pages

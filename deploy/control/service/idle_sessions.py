@@ -6,13 +6,18 @@ import asyncio
 import math
 import select
 import selectors
+import time
 from collections.abc import Callable
 
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
+from frontend.session.protocol.revocations import Revocations
 from frontend.session.state.client import Client, clients_of
 from frontend.wire.connection import PostgresConnection
+
+REVOCATION_SECONDS = 2.0
+"""The interval at which a paused node checks whether its access keys or policies have changed."""
 
 
 class IdleSessions:
@@ -36,6 +41,10 @@ class IdleSessions:
     @property
     def _clients(self) -> set[Client]:
         return clients_of(self._node.services) if self._node.services is not None else set()
+
+    @property
+    def _revocations(self) -> Revocations | None:
+        return self._node.sql.revocations if self._node.sql is not None else None
 
     def were_active(self) -> bool:
         """Check whether a session needs the node now, or has sent something or ended since the last call."""
@@ -69,19 +78,23 @@ class IdleSessions:
     def resume_reading(self) -> None:
         """Undo `stop_reading`, if it is in effect."""
         self._close_selector()
+        if self._revocations is not None:
+            self._revocations.poll()
         while self._unread:
             if not (transport := self._unread.pop()).is_closing():
                 transport.resume_reading()
 
     def block(self, channel: Channel, seconds_max: float) -> None:
-        """Block the loop until a session or `channel` has input, or a session times out. Needs `stop_reading`."""
+        """Block the loop until a session or `channel` has input, or a session may have to end. Needs `stop_reading`."""
         assert self._selector is not None
         deadline = min((each.limits.idle_deadline for each in self._clients), default=math.inf)
-        seconds = min(seconds_max, deadline - asyncio.get_running_loop().time())
+        until = time.monotonic() + min(seconds_max, deadline - asyncio.get_running_loop().time())
         poll = select.poll()
         for each in (self._selector.fileno(), channel.socket.fileno(), *self._moved.descriptors()):
             poll.register(each, select.POLLIN)
-        poll.poll(max(seconds, 0.0) * 1000)
+        while (seconds := until - time.monotonic()) > 0 and not poll.poll(min(seconds, REVOCATION_SECONDS) * 1000):
+            if self._revocations is not None and self._revocations.have_files_changed():
+                return
 
     def _close_selector(self) -> None:
         if self._selector is not None:

@@ -39,7 +39,7 @@ SERVICE_CPU_WEIGHT = 1000
 """The service routes the clients of all clusters, each of which has the kernel's default weight of 100."""
 _CPU_PERIOD_US = 100_000
 _CAPABILITIES = {"CHOWN": 0, "DAC_OVERRIDE": 1, "FOWNER": 3, "KILL": 5, "SETGID": 6, "SETUID": 7}
-_PUBLIC_VARIABLES = ("JOURNAL_STREAM", "LANG", "LC_", "LD_LIBRARY_PATH", "PATH", "PYTHON", "SSL_CERT_", "TZ")
+_PUBLIC_VARIABLES = ("JOURNAL_STREAM", "LANG", "LC_", "LD_LIBRARY_PATH", "OTEL_", "PATH", "PYTHON", "SSL_CERT_", "TZ")
 _ROOT = Path(__file__).parents[3]
 
 
@@ -155,7 +155,8 @@ def _kill(group: Path) -> bool:
 
 def public_environment() -> dict[str, str]:
     """Return the variables that a confined process may see. Deleting others later would leave them in its memory."""
-    return {name: value for name, value in os.environ.items() if name.startswith(_PUBLIC_VARIABLES)}
+    names = [name for name in os.environ if name.startswith(_PUBLIC_VARIABLES)]
+    return {name: os.environ[name] for name in names if not name.endswith("_HEADERS")}  # a collector's credentials
 
 
 @contextlib.asynccontextmanager

@@ -29,6 +29,7 @@ from frontend.errors import SqlError
 from frontend.http.tunnel import Tunnel
 from frontend.offload.channel import Channel
 from frontend.session.protocol.saved_session import SavedSession, save_session, session_factory
+from frontend.wire.auth.admission import IamSession, credential_revoked
 from frontend.wire.codec import messages
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.listener import Listener
@@ -300,6 +301,9 @@ class MovedSessions:
                     if listener.draining or (reads.waits and await result_of(reads.barrier) is not None):
                         return
                 factory = await session_factory(services, msgspec.msgpack.decode(departure.session, type=SavedSession))
+                iam = msgspec.convert(departure.startup.pop("iam", None), IamSession | None)
+                if iam is not None and listener.admission.session_checker()(iam):
+                    raise credential_revoked()
             except _LOST as error:
                 logger.info("a session did not arrive: %r", error)
                 return
@@ -310,7 +314,7 @@ class MovedSessions:
                 return
             closing.pop_all()
         link = _Link(departure.move.cancel_key)
-        connection = listener.open(transport, link, Startup(**departure.startup), factory)
+        connection = listener.open(transport, link, Startup(**departure.startup, iam=iam), factory)
         connection.flush()
         if not transport.is_closing():
             listener.registry.add_earlier_key(connection.startup.process_id, link.cancel_key)

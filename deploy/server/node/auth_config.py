@@ -48,7 +48,11 @@ class CatalogRoles:
         found = self._view.catalogs.first.role(role)
         if found is None or not found.login or password_expired(found, postgres_now()):
             return None
-        return managed_verifier(self._context, role) or found.password
+        return self.managed_verifier(role) or found.password
+
+    def managed_verifier(self, role: str) -> str | None:
+        """Return the verifier with which `boreal serve` replaces the role's own password, or None."""
+        return managed_verifier(self._context, role)
 
     def is_superuser(self, role: str) -> bool:
         """Check whether the role exists and is a superuser."""

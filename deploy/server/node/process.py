@@ -10,6 +10,7 @@ import logging
 import os
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import sdnotify
 
@@ -19,6 +20,9 @@ from deploy.server.debug import stacks
 from deploy.server.keys.fscrypt import read_wrapped_key
 from journal import system
 from storage import optimizations
+
+if TYPE_CHECKING:
+    from deploy.server.monitoring.traces import TraceExporter
 
 
 def prepare_process(config: Config, **process: object) -> None:
@@ -35,6 +39,30 @@ def prepare_process(config: Config, **process: object) -> None:
     stacks.install_handler()
     # The parser and binder recurse on deeply nested SQL. Beyond this limit a statement fails with 54001.
     sys.setrecursionlimit(10_000)
+
+
+def load_tracing() -> type[TraceExporter] | None:
+    """Import the exporter of traces if OpenTelemetry's variables ask for one, and otherwise return None.
+
+    Variables that cannot be followed cause only a warning, because they may be meant for another program.
+    """
+
+    def otlp(name: str) -> str:
+        return os.environ.get(f"OTEL_EXPORTER_OTLP_TRACES_{name}") or os.environ.get(f"OTEL_EXPORTER_OTLP_{name}", "")
+
+    exporter = os.environ.get("OTEL_TRACES_EXPORTER") or ("otlp" if otlp("ENDPOINT") else "none")
+    if exporter == "none" or os.environ.get("OTEL_SDK_DISABLED", "").lower() == "true":
+        return None
+    problem = "Boreal supports only OTEL_TRACES_EXPORTER=otlp with OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf"
+    if exporter == "otlp" and otlp("PROTOCOL") in ("", "http/protobuf"):
+        try:
+            from deploy.server.monitoring.traces import TraceExporter
+        except ModuleNotFoundError:
+            problem = "they need `pip install 'boreal-db[traces]'`"
+        else:
+            return TraceExporter
+    logging.getLogger(__name__).warning("no traces are sent: %s", problem)
+    return None
 
 
 def unlock_data(config: Config) -> None:

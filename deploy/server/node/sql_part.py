@@ -31,6 +31,7 @@ from deploy.server.node.file_limits import clients_max, descriptor_limit, pendin
 from deploy.server.node.journal_part import JournalPart
 from deploy.server.node.local_gateway_messages import process_name
 from deploy.server.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE, VECTOR_INDEX_SHARE
+from deploy.server.node.process import load_tracing
 from deploy.server.node.saved_counters import load_counters, save_counters
 from deploy.server.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
@@ -48,6 +49,7 @@ from frontend.services.region import ANSWER_SECONDS_MAX
 from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
 from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
 from frontend.session.protocol.memory_pressure import end_largest
+from frontend.session.protocol.revocations import Revocations
 from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
@@ -100,7 +102,7 @@ class SqlPart(ABC):
     Attributes:
         registry: Assigns the process IDs of clients.
         cancel_elsewhere: Sends a cancel key that no node of this region knows to the nodes of other regions.
-        listener, port: None and 0 until `listen`.
+        listener, revocations, port: None and 0 until `listen`.
     """
 
     def __init__(
@@ -112,6 +114,7 @@ class SqlPart(ABC):
             backend.node_id if context.config.node.members else context.hosted_as or backend.node_id
         )
         self.listener: Listener | None = None
+        self.revocations: Revocations | None = None
         self.port = 0
         self._journal = journal
         self._limits = limits
@@ -122,6 +125,9 @@ class SqlPart(ABC):
             workers, max(self.config.execution.slice_ms_max, SLICE_MS_MIN) / 1000, context.memory.free_bytes
         )
         self.services = services = self._build_services(backend, workers, watchdog, has_tls)
+        if (exporter_class := load_tracing()) is not None:
+            services.export_trace = (exporter := exporter_class(self.config)).export
+            context.closing.push_async_callback(exporter.close)
         journal.oldest_snapshot = services.oldest_snapshot
         self._usage_saver = UsageSaver(services.usage)
         self.load_statistics(context.directory)
@@ -303,6 +309,7 @@ class SqlPart(ABC):
             busy_poll_seconds=config.execution.busy_poll_us / 1e6,
             cluster_id=config.cluster_id,
         )
+        self.revocations = Revocations(self.listener, self.services.view)
         self.context.closing.push_async_callback(self.listener.drain, 0.0)
         if self.context.hosted_as or self.context.local_gateway is not None:
             self.port = config.ports.pg_port
@@ -385,8 +392,8 @@ class SqlPart(ABC):
         """Run periodic cleanup.
 
         Release replication slots and advisory locks left behind by sessions, break deadlocks, and terminate sessions
-        whose database was dropped. Also give the adjudicator the oldest snapshot for which it must keep conflict
-        history.
+        whose database was dropped or whose login was revoked. Also give the adjudicator the oldest snapshot for which
+        it must keep conflict history.
         """
         expiry = LeaseExpiry(
             services.view, services.backend.journal, services.backend.next_transaction_id, time.monotonic
@@ -410,6 +417,8 @@ class SqlPart(ABC):
             services.status_requests.poll(lambda txid: local_status(services, txid))
             end_deadlocks(services)
             end_sessions_of_dropped_databases(services)
+            if self.revocations is not None:
+                self.revocations.poll()
             await asyncio.sleep(PROGRESS_SECONDS)
 
     async def erase(self, before_us: int) -> None:

@@ -122,7 +122,7 @@ def list_keys(data: Path | None, file: Path | None, as_json: bool) -> None:
 def revoke(key_id: str, data: Path | None, file: Path | None, as_json: bool) -> None:
     """Revoke an access key.
 
-    Its tokens and requests are refused from now on, and change streams that it opened end. Other sessions stay open.
+    Its tokens and requests are refused from now on, and its sessions and change streams end within seconds.
     """
     keys = _open(data, file)
     key = keys.revoke(key_id)

@@ -597,7 +597,7 @@ def show_named(client: ServiceClient, name: str) -> Response:
 @_name
 @option("--region", metavar="NAME", help="Region of the application, whose hosts come first.")
 @option("--single-host", is_flag=True, help="List only one host, for drivers that take no more.")
-@option("--new-password", is_flag=True, help="Replace the password. Earlier URLs can no longer log in.")
+@option("--new-password", is_flag=True, help="Replace the password. Earlier URLs stop working, and their sessions end.")
 def url_of_named(
     client: ServiceClient, name: str, region: str | None, single_host: bool, new_password: bool
 ) -> Response:

@@ -66,6 +66,8 @@ class Client:
     )  # fmt: skip
 
     runner_class = Runner
+    tasks_class = TaskRunner
+    lock_wait_class = LockWait
 
     def __init__(self, connection: Connection, services: Services, login: LoggedIn) -> None:
         self.connection = connection
@@ -76,7 +78,7 @@ class Client:
         self.meter = Meter()
         if services.backend.is_multi_region():
             self.meter.region_waits = RegionWaits(services.region_wait_seconds, lambda: connection.batches)
-        self.tasks = TaskRunner(connection, self.meter)
+        self.tasks = self.tasks_class(connection, self.meter)
         requester = Requester(connection.startup.process_id, login.database, self.tasks)
         self.block = TransactionBlock(self, services, self.settings, self.meter, requester)
         self.context = SessionContext(
@@ -86,7 +88,7 @@ class Client:
         files = TemporaryFiles(services.options.temporary_directory, self.block.counts, free_bytes_min)
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
-        self.lock_wait = LockWait(self.settings, self.context)
+        self.lock_wait = self.lock_wait_class(self.settings, self.context)
         retry = StatementRetry(services.row_locks, self.lock_wait, self.block, self.tasks, connection)
         self.context.sequences.lock = partial(self.context.sequence_functions.lock_for_use, self.tasks, retry.wait)
         self.throttle = Throttle(services, self.context, partial(clients_of, services))

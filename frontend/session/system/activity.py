@@ -160,6 +160,7 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         client.tasks.is_waiting_for_read,
         startup.server_address,
         startup.server_port,
+        startup.principal,
     )
 
 

@@ -551,8 +551,8 @@ class SessionInformation:
         startup = self._client.connection.startup
         if startup.authentication in ("peer", "cert"):
             raise unsupported(f"SYSTEM_USER after {startup.authentication} authentication")
-        if startup.authentication == "iam" and startup.principal is None:
-            return f"password:{startup.user}"
+        if startup.authentication == "iam":
+            return f"iam:{startup.principal}" if startup.principal else f"password:{startup.user}"
         return None if startup.authentication == "trust" else f"{startup.authentication}:{startup.user}"
 
     def current_query(self) -> str:

@@ -56,6 +56,11 @@ def normalized(sql: str, key: str) -> str:
     return truncated(_MARK.sub(lambda _: f"${next(numbers)}", key), TEXT_CHARACTERS_MAX)
 
 
+def without_values(sql: str) -> str:
+    """Return a statement without its comments, and with an ellipsis for each string and number."""
+    return "".join(_tokens(sql, keeps_literals=False)).strip()
+
+
 def _may_contain_secret(sql: str) -> bool:
     lowered = sql.lower()
     return any(word in lowered for word in _SECRETS)

@@ -434,7 +434,7 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("total_dpu", 701),
         ("stored_bytes", 20),
     ),
-    "sessions": (("pid", 23), ("node", 23), ("node_name", 25)),
+    "sessions": (("pid", 23), ("node", 23), ("node_name", 25), ("principal", 25)),
     "statements": (
         ("userid", 26),
         ("dbid", 26),

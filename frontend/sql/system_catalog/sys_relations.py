@@ -50,10 +50,14 @@ def _jobs(context: Context) -> Iterator[Row]:
 
 @rows_of("sys", "sessions", from_catalog=False)
 def _sessions(context: Context) -> Iterator[Row]:
-    """The node that serves each session in pg_stat_activity. Join the two with `USING (pid)`."""
+    """The node that serves each session in pg_stat_activity. Join the two with `USING (pid)`.
+
+    `principal` is the ARN that signed the session's IAM token. It is visible to the roles that may see its query.
+    """
     for node in context.system.activity():
         for session in sessions_and_streams(node):
-            yield (session.process_id, node.node_id, node.name)
+            principal = session.principal if sees_session_of(context, session.role) else None
+            yield (session.process_id, node.node_id, node.name, principal)
 
 
 @rows_of("sys", "statements", from_catalog=False)

@@ -16,6 +16,7 @@ role that a user name map allows. All other roles require a password.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import os
 import pwd
@@ -32,6 +33,7 @@ from frontend.errors import SqlError
 from frontend.wire.auth.hba import AccessRule, Caller, NameMapping, parse_address, parse_rules
 from frontend.wire.auth.password_cache import PasswordCache
 from frontend.wire.auth.scram import password_failure
+from frontend.wire.auth.sigv4 import SignedToken
 from frontend.wire.auth.throttling import LoginThrottle
 from frontend.wire.handover import PeerEndpoint
 
@@ -46,6 +48,9 @@ class Roles(Protocol):
 
     def verifier(self, role: str) -> str | None:
         """Return the role's stored password verifier, or None if the role is unknown or has no usable password."""
+
+    def managed_verifier(self, role: str) -> str | None:
+        """Return the verifier with which `boreal serve` replaces the role's own password, or None."""
 
     def is_superuser(self, role: str) -> bool:
         """Check whether the role is a superuser."""
@@ -68,6 +73,8 @@ class NoRoles:
 
     def verifier(self, role: str) -> str | None:
         return None
+
+    managed_verifier = verifier
 
     def is_superuser(self, role: str) -> bool:
         return False
@@ -115,11 +122,29 @@ class Credential(NamedTuple):
 
     Attributes:
         is_revoked: Checks whether the credential has been revoked since. Expiry of a token does not count.
-        principal: The ARN of the signer of an IAM token.
+        token: An IAM token, without the secret of its key.
     """
 
     is_revoked: Callable[[], bool]
-    principal: str | None = None
+    token: SignedToken | None = None
+
+    @property
+    def principal(self) -> str | None:
+        """Return the ARN of the signer of an IAM token."""
+        return self.token.key.principal if self.token is not None else None
+
+
+class IamSession(NamedTuple):
+    """A login under an `iam` rule, in a form that has no secret and that any node of the cluster can check again.
+
+    Attributes:
+        token: None after a login with a password.
+        password_digest: Identifies the role's `Roles.managed_verifier` at the login.
+    """
+
+    caller: Caller
+    token: SignedToken | None
+    password_digest: bytes
 
 
 class AccessDenied(SqlError):
@@ -142,6 +167,15 @@ class IamVerifier(Protocol):
 
     def verify(self, caller: Caller, text: str, roles: Roles) -> Credential:
         """Check that a token lets the client log in. Raise AccessDenied if it does not."""
+
+    def is_revoked(self, caller: Caller, token: SignedToken, roles: Roles) -> bool:
+        """Check whether a token that has logged in would now be refused for any reason but expiry."""
+
+    def files_version(self) -> object:
+        """Return a value that changes with the access keys and the policies."""
+
+    def with_cached_keys(self) -> IamVerifier:
+        """Return a verifier that looks up each key only once."""
 
     def at(self, endpoint: PeerEndpoint) -> IamVerifier:
         """Return the verifier for the clients of a peer cluster."""
@@ -353,6 +387,26 @@ class Authenticator:
             raise refusal
         return lambda: self.roles.verifier(caller.user) != stored or bool(iam and iam.password_refusal(caller))
 
+    def iam_session(self, caller: Caller, token: SignedToken | None) -> IamSession:
+        """Describe a login under an `iam` rule."""
+        verifier = self.roles.managed_verifier(caller.user)
+        return IamSession(caller, token, hashlib.sha256(verifier.encode()).digest() if verifier else b"")
+
+    def session_checker(self) -> Callable[[IamSession], bool]:
+        """Return a function that checks whether a session must end. It misses later revocations of keys."""
+        own = self.access.iam and self.access.iam.with_cached_keys()
+
+        def is_refused(session: IamSession) -> bool:
+            if own is None:  # a reload has removed the method
+                return True
+            caller, token, _ = session
+            iam = own if caller.endpoint is None else own.at(caller.endpoint)
+            if token is not None:
+                return iam.is_revoked(caller, token, self.roles)
+            return iam.password_refusal(caller) is not None or self.iam_session(caller, None) != session
+
+        return is_refused
+
     def _require_token(self, caller: Caller, secret: str) -> Callable[[], bool]:
         from frontend.wire.auth.tokens import (
             InvalidToken,
@@ -385,7 +439,7 @@ def note_refusal(error: SqlError, **facts: str | None) -> None:
 
 
 def credential_revoked() -> SqlError:
-    """Return the error (FATAL 28000) that ends a change stream whose password or token is no longer valid."""
+    """Return the error (FATAL 28000) that ends a session or a stream whose password or token is no longer valid."""
     message = "the password or token of this login was changed or revoked, or its role may no longer log in"
     return SqlError("28000", message, hint="Connect again with a valid credential.", severity="FATAL")
 

@@ -10,12 +10,16 @@ the signature has been verified, and an unknown role gets the same error as an u
 
 from __future__ import annotations
 
+import copy
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from pathlib import Path
 
-from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
+import msgspec
+
+from frontend.wire.auth.access_keys import AccessKey, AccessKeyError, AccessKeys
 from frontend.wire.auth.admission import OWNER_ROLE, AccessDenied, Credential, Roles
 from frontend.wire.auth.hba import Caller
 from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, read_policy
@@ -88,37 +92,47 @@ class IamLogin:
         The credential counts as revoked as soon as the same login would be refused for any reason but expiry.
         """
         host = text.partition("/")[0].partition(":")[0].lower()
-        issuer = next((self.at(each) for each in self.peers if each.host_name == host != self.endpoint), self)
         try:
-            token = self.verify_signature(text, self.keys, issuer.region)
+            token = self.verify_signature(text, self.keys, self._issuer(host).region)
         except NotSigned:
             raise AccessDenied("the password is not an IAM token") from None
         except InvalidSignature as error:
             raise AccessDenied(str(error), hint=str(error)) from None
         except AccessKeyError as error:
             raise _misconfigured(error, None) from None
-
-        def authorize() -> None:
-            issuer._authorize(caller, token, roles)
-            if issuer is not self:
-                self._authorize(caller, token._replace(host=self.endpoint), roles)
-
+        token = token._replace(key=_without_secret(token.key))
         try:
-            authorize()
+            self._authorize(caller, token, roles)
         except AccessDenied as error:
             logger.info("refused the login of %s as %r: %r", token.key.principal, caller.user, error.reason)
             raise
+        return Credential(partial(self.is_revoked, caller, token, roles), token)
 
-        def is_revoked() -> bool:
-            try:
-                authorize()
-            except AccessDenied:
-                return True
-            return False
+    def is_revoked(self, caller: Caller, token: SignedToken, roles: Roles) -> bool:
+        """Check whether a token that has logged in would now be refused for any reason but expiry."""
+        try:
+            self._authorize(caller, token, roles)
+        except AccessDenied:
+            return True
+        return False
 
-        return Credential(is_revoked, token.key.principal)
+    def files_version(self) -> object:
+        """Return a value that changes with the keys and the policies. The service replaces all policies together."""
+        return [_version(each) for each in (self.keys.path, self.policy_file) if each is not None]
+
+    def with_cached_keys(self) -> IamLogin:
+        """Return a verifier that looks up each key only once. A confined process has to ask the service for it."""
+        keys = copy.copy(self.keys)
+        keys.find = cache(self.keys.find)  # type: ignore[method-assign]
+        return replace(self, keys=keys)
+
+    def _issuer(self, host: str) -> IamLogin:
+        return next((self.at(each) for each in self.peers if each.host_name == host != self.endpoint), self)
 
     def _authorize(self, caller: Caller, token: SignedToken, roles: Roles) -> None:
+        if (issuer := self._issuer(token.host)) is not self:
+            issuer._authorize(caller, token, roles)
+            token = token._replace(host=self.endpoint)
         role, principal = caller.user, token.key.principal
         try:
             key = self.keys.find(token.key.id)
@@ -130,8 +144,10 @@ class IamLogin:
             hint = f"The token is for another host. This cluster's endpoint is {self.endpoint}"
         elif token.action != action_for(role):
             hint = f"Wrong user to action mapping. user: {role}, action: {token.action[:64]}"
-        elif key != token.key or not is_allowed(
-            token.key, f"dsql:{token.action}", self.arn, caller.address, policy, self.memberships
+        elif (
+            key is None
+            or _without_secret(key) != token.key
+            or not is_allowed(token.key, f"dsql:{token.action}", self.arn, caller.address, policy, self.memberships)
         ):
             hint = f"User: {principal} is not authorized to access this resource"
         if hint is not None:
@@ -145,6 +161,18 @@ class IamLogin:
         # One hint serves for all causes, so that it does not reveal which roles exist.
         hint = f"The role must exist, have LOGIN, and be mapped with AWS IAM GRANT ... TO '{principal}'."
         raise AccessDenied(reason, principal, hint=hint, sqlstate="28000")
+
+
+def _without_secret(key: AccessKey) -> AccessKey:
+    return msgspec.structs.replace(key, secret="")
+
+
+def _version(file: Path) -> object:
+    try:
+        status = file.stat()
+    except OSError as error:  # the check that follows reports it
+        return error.errno
+    return status.st_ino, status.st_ctime_ns
 
 
 def _misconfigured(error: Exception, principal: str | None) -> AccessDenied:

@@ -405,7 +405,10 @@ def test_a_role_s_tokens_are_revoked(server: Server, keys: Keys) -> None:
         assert connection.execute("select rolconfig from pg_roles where rolname = 'gone'").fetchone() == (
             [f"boreal.tokens_valid_from={revoked_at}"],
         )
-        connection.execute("alter role gone valid until '2001-01-01'")
+        with psycopg.connect(user="gone", **fresh, **thief, autocommit=True) as session:  # type: ignore[arg-type]
+            connection.execute("alter role gone valid until '2001-01-01'")
+            with pytest.raises(psycopg.errors.InvalidAuthorizationSpecification):
+                session.execute("select pg_sleep(1000)")
     with pytest.raises(psycopg.OperationalError, match="it was revoked"):
         enter(server, "gone", **fresh)
 

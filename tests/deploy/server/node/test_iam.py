@@ -251,14 +251,27 @@ def test_the_http_port_needs_the_same_login(server: Server) -> None:
             assert refusal.value.code == status
 
 
-def test_revocation_ends_streams_and_leaves_sessions_open(server: Server) -> None:
+def test_revocation_ends_streams_and_sessions(server: Server) -> None:
     key = new_key(server)
     token = sign(key)
     with connect(server, "admin", token) as session, get(server, "/v1/stream", f"admin:{token}") as stream:
         command("access-key", "revoke", key.id, "--data", server.data)
         assert attempt(server, "admin", token).startswith("08006")
         assert b'"28000"' in stream.read()
-        assert session.execute("SELECT 1").fetchall() == [(1,)]
+        with pytest.raises(psycopg.errors.InvalidAuthorizationSpecification):
+            session.execute("SELECT pg_sleep(1000)")
+
+
+def test_a_session_shows_its_principal_and_ends_with_its_mapping(server: Server) -> None:
+    execute(server, f"CREATE ROLE brief LOGIN; AWS IAM GRANT brief TO '{MONA}'")
+    with connect(server, "admin", sign()) as admin, connect(server, "brief", sign(new_key(server), admin=False)) as own:
+        shown = "SELECT principal, system_user FROM sys.sessions WHERE principal IS NOT NULL"
+        assert own.execute(shown).fetchall() == [(MONA, f"iam:{MONA}")]
+        assert {(MONA, f"iam:{MONA}".replace("mona", "ci"))} < set(admin.execute(shown))
+        execute(server, f"AWS IAM REVOKE brief FROM '{MONA}'")
+        with pytest.raises(psycopg.errors.InvalidAuthorizationSpecification):
+            own.execute("SELECT pg_sleep(1000)")
+        admin.execute("SELECT")
 
 
 # ── AWS IAM GRANT ──────────────────────────────────────────────────────────────────────────────────────────────────
