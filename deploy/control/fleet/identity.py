@@ -16,6 +16,7 @@ import msgspec
 from deploy import VERSION
 from deploy.control.fleet.state import DIGEST_KEY, GENERATION_SHIFT, Changes, Host, Node, Placement, Slot, State
 from deploy.control.service.clusters import SYSTEM
+from deploy.control.service.fleet_keys import FleetKeys
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.certificates import derive_secret, issue_derived, peer_contexts
 from deploy.server.config import ConfigError
@@ -75,10 +76,10 @@ def read_host(directory: Path) -> Host:
         raise refusal from error
 
 
-def host_contexts(directory: Path, fleet_key: bytes) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+def host_contexts(directory: Path, fleet_key: FleetKeys) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Return the (server, client) contexts for mutual TLS between hosts. No node's certificate is valid for them."""
     with tempfile.NamedTemporaryFile("w", dir=directory) as file:
-        authority, identity = issue_derived(derive_secret(fleet_key, "hosts"), [LINK, RELAY])
+        authority, identity = issue_derived(derive_secret(fleet_key.all[0], "hosts"), [LINK, RELAY])
         file.write(identity + authority)
         file.flush()
         return peer_contexts(file.name, file.name, file.name)
@@ -95,7 +96,7 @@ async def found(settings: ServiceSettings) -> None:
         if (settings.directory / HOST_FILE_NAME).exists():
             raise ConfigError(f"this host already belongs to a fleet: copy {settings.fleet_key_file} from another one")
         replace_file(pending, secrets.token_hex(32).encode() + b"\n")
-    fleet_key = bytes.fromhex(pending.read_text()) if is_new else settings.read_fleet_key()
+    fleet_key = FleetKeys.parse(pending.read_text()) if is_new else settings.read_fleet_key()
     if not (keys := AccessKeys(settings.access_keys_file)).all():
         keys.create("admin")
     host, slot = own_host(settings), Slot("", "full", SYSTEM)

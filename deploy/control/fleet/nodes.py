@@ -79,7 +79,7 @@ class LocalNodes:
         self.held: dict[str, float] = {}  # since when, on the monotonic clock
         self.has_outdated_keys = False  # the latest attempt to store them has failed or is overdue
         self._settings = settings
-        self._fleet_key = settings.read_fleet_key()
+        self._fleet_key = settings.read_fleet_key().all[0]
         self._state = control.state
         self._links = links
         self._tasks = tasks

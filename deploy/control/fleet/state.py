@@ -11,7 +11,6 @@ digest of all other rows, which shows whether later rows continue a given copy.
 from __future__ import annotations
 
 import asyncio
-import base64
 import contextlib
 import hashlib
 import sqlite3
@@ -22,12 +21,11 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 import msgspec
-from cryptography.fernet import Fernet
 
 from deploy.control.service.clusters import Cluster, Role
+from deploy.control.service.fleet_keys import FleetKeys
 from deploy.control.service.tables import Changes as Changes
 from deploy.control.service.tables import TableCache
-from deploy.server.certificates import derive_secret
 from frontend.wire.auth.access_keys import AccessKey
 
 FILE_NAME = "fleet.db"
@@ -186,7 +184,7 @@ class State:
         read: Returns the records of any further `Table`.
     """
 
-    def __init__(self, directory: Path, fleet_key: bytes) -> None:
+    def __init__(self, directory: Path, fleet_keys: FleetKeys) -> None:
         self.version = 0
         self.digest = Digest()
         self._directory = directory
@@ -202,7 +200,7 @@ class State:
         self._others = TableCache()
         self.read = self._others.read
         # The secrets of access keys must not be readable in the system cluster's journal and backups.
-        self._cipher = Fernet(base64.urlsafe_b64encode(derive_secret(fleet_key, "access keys")))
+        self._cipher = fleet_keys.cipher()
         self._thread = ThreadPoolExecutor(1)
         self._file = sqlite3.connect(directory / FILE_NAME, check_same_thread=False)
         self._file.executescript(

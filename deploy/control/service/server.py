@@ -242,7 +242,7 @@ def _certificates(settings: ServiceSettings, regions: Collection[str] = ()) -> L
     """Create or renew the server certificate. A change of its names replaces the CA, so it has as few as possible."""
     if settings.fleet_host:  # all hosts have the same CA, for the whole domain
         names = [f"*.dsql.{region}.{settings.domain}" for region in {settings.region, *regions}]
-        shared = (derive_secret(settings.read_fleet_key(), "clients"), settings.domain)
+        shared = (derive_secret(settings.read_fleet_key().signing, "clients"), settings.domain)
         return ensure_local_tls(settings.tls_directory, names, shared)
     name = _api_name(settings)
     has_own_name = settings.api_uses_tls and name.partition(".")[2] != settings.zone

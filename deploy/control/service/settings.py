@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from deploy.control.service.fleet_keys import FleetKeys
 from deploy.server.certificates import LocalTls, host_names
 from deploy.server.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load, resolve_aliases
 from deploy.server.logs import LogFormat
@@ -204,24 +205,22 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 
     @property
     def fleet_key_file(self) -> Path:
-        """Return the path of the secret that all hosts of a fleet share, and from which they derive their CAs."""
+        """Return the path of the secrets that all hosts of a fleet share."""
         return self.directory / FLEET_KEY_NAME
 
-    def read_fleet_key(self) -> bytes:
-        """Return the fleet's secret. Raise ConfigError if it is missing or damaged."""
+    def read_fleet_key(self) -> FleetKeys:
+        """Return the fleet's keys. Raise ConfigError if their file is missing or damaged."""
         try:
-            if len(key := bytes.fromhex(self.fleet_key_file.read_text())) != 32:
-                raise ValueError("it must have 64 hexadecimal digits")
+            return FleetKeys.parse(self.fleet_key_file.read_text())
         except (OSError, ValueError) as error:
             refusal = ConfigError(f"could not read {self.fleet_key_file}: {error}")
             refusal.next_step = "Copy it from another host of the fleet, or create a fleet with `boreal fleet init`."
             raise refusal from error
-        return key
 
     def password_secret(self) -> bytes:
         """Return the secret from which the passwords in URLs are derived. Without a fleet, create it if necessary."""
         if self.fleet_host:
-            return self.read_fleet_key()
+            return self.read_fleet_key().current
         if not (file := self.directory / PASSWORDS_KEY_NAME).exists():
             replace_file(file, os.urandom(32))
         return file.read_bytes()

@@ -114,5 +114,5 @@ def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path, c
         await asyncio.sleep(0)
         assert {call.args[0] for call in supervisor.remove.mock_calls} == {member.identifier, gateway.identifier}
 
-    with contextlib.closing(State(tmp_path, bytes(32))) as state:
+    with contextlib.closing(State(tmp_path, settings.read_fleet_key())) as state:
         asyncio.run(run(state))
