@@ -147,6 +147,11 @@ class Channel:
         self._open.pop(number, None)
 
     @property
+    def writer(self) -> asyncio.StreamWriter:
+        """Return the connection, for its addresses and certificates."""
+        return self._writer
+
+    @property
     def unsent_bytes(self) -> int:
         """Return the size of the messages that the kernel has not accepted yet. At 64 MiB the channel closes."""
         return self._queued_bytes + (0 if self.is_closed else self._writer.transport.get_write_buffer_size())

@@ -3,8 +3,8 @@
     inspect ─▶ unpack ─▶ found the fleet, if no host has ever had one ─▶ start the hosts that are down, together
             ─▶ restart the others one at a time, each once the fleet reports no problem ─▶ write dsql.env and ca.pem
 
-Each run derives its steps from what it finds on the hosts, so it also finishes an interrupted one. The fleet's key
-passes through this process's memory and ssh, and is never on a command line or on the operator's disk.
+Each run derives its steps from what it finds on the hosts, so it also finishes an interrupted one. The fleet's key and
+the tokens pass through this process's memory and ssh, and are never on a command line or on the operator's disk.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from journal.raft.transport import FULL_STOP
 STALLED_SECONDS_MAX = 300
 """How long to wait for a host or the fleet while nothing changes."""
 FINGERPRINT_NAME = "fleet.sha256"
-"""The operator's file with a hash of the fleet's key. It shows that a fleet exists, even if these hosts are empty."""
+"""The operator's file with a hash of the fleet's first key. It shows that a fleet exists, even if hosts are empty."""
 KEY_FILE = f"{DIRECTORY}/{FLEET_KEY_NAME}"
 PACKAGE_FILE = f"{CURRENT}/{ABOUT}"
 UNFINISHED_FILE = "/opt/boreal/unfinished"
@@ -85,6 +85,7 @@ class Rollout(Remotes):
         self._archive = archive
         self._say = say
         self._key = ""
+        self._joined: list[str] = []
 
     def inspect_hosts(self, *, upgrade: bool) -> dict[str, list[Finding]]:
         """Fill in `facts`, and return the findings by host. Hosts of the fleet keep their release unless `upgrade`."""
@@ -133,6 +134,7 @@ class Rollout(Remotes):
         if lacking := [name for name, facts in self.facts.items() if self._releases[name] not in facts.releases]:
             archive = self._archive().read_bytes()
             self.each(lambda remote: remote.run(unpack_script(self._releases[remote.name]), archive), lacking)
+        self._joined = [name for name, facts in self.facts.items() if facts.files[KEY_FILE]] or [first]
         if not self._key:
             self._install(first, self._releases[first], self._texts[first])
             init = f"{_AS_SERVICE} boreal fleet init --config {CONFIGURATION} > /dev/null; cat {KEY_FILE}"
@@ -141,7 +143,8 @@ class Rollout(Remotes):
         replace_file(self._kept / FINGERPRINT_NAME, _fingerprint(self._key).encode())
         states = self.each(lambda remote: remote.run(f"systemctl is-active {UNIT} || true").strip())
         serving = [name for name, facts in self.facts.items() if states[name] == "active" and facts.files[KEY_FILE]]
-        self.each(lambda remote: self._change(remote.name), self.facts.keys() - serving)
+        for names in (set(self._joined).difference(serving), self.facts.keys() - self._joined):
+            self.each(lambda remote: self._change(remote.name), names)
         self._drain_predecessors(first)
         for name in sorted(serving, key=lambda each: not self.facts[each].files[UNFINISHED_FILE]):
             if self._must_start(name):
@@ -243,8 +246,9 @@ class Rollout(Remotes):
 
         remote = self.remotes[name]
         self._install(name, release, text)
-        if not self.facts[name].files[KEY_FILE]:
-            remote.run(f"{_AS_SERVICE} sh -ec '{_replace_script(KEY_FILE, self._key)}'", self._key.encode())
+        if name not in self._joined:
+            token = self.remotes[self._joined[0]].run(f"boreal fleet token --data {DIRECTORY}")
+            remote.run(f"{_AS_SERVICE} boreal fleet join - --config {CONFIGURATION}", token.encode())
         remote.run(_START)
         self._wait(name, obstacles)
         remote.run(f"rm {UNFINISHED_FILE}")
@@ -304,7 +308,7 @@ def _is_up(status: HostStatus) -> bool:
 
 
 def _fingerprint(key: str) -> str:
-    return hashlib.sha256(key.strip().encode()).hexdigest()
+    return hashlib.sha256("".join(key.split()[:1]).encode()).hexdigest()
 
 
 def _replace_script(path: str, text: str) -> str:

@@ -15,14 +15,15 @@ only by their owner. They are not encrypted, because a node must start unattende
 from __future__ import annotations
 
 import datetime
+import functools
 import hmac
 import ipaddress
 import logging
 import os
 import ssl
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -40,7 +41,6 @@ logger = logging.getLogger(__name__)
 CA_CERTIFICATE = "ca.pem"
 CA_KEY = "ca.key"
 AUTHORITY_DAYS = 3650
-DERIVED_DAYS = 36_500
 NODE_DAYS = 825
 CLIENT_DAYS = 365
 NAME_BYTES_MAX = 64  # ub-common-name, RFC 5280
@@ -143,16 +143,19 @@ class LocalTls(NamedTuple):
         )
 
 
-def ensure_local_tls(directory: Path, hosts: Sequence[str], shared: tuple[bytes, str] | None = None) -> LocalTls:
+def ensure_local_tls(
+    directory: Path, hosts: Sequence[str], shared: tuple[Sequence[bytes], str] | None = None
+) -> LocalTls:
     """Create or renew a local CA and a server certificate in a directory, and return their files.
 
     The CA has name constraints: it can vouch only for `hosts` and loopback, so trusting it does not expose a client's
-    other connections. A certificate is replaced if it expires within `RENEWAL_DAYS` or does not fit `hosts`. Call this
-    function again at least that often, and from one process at a time.
+    other connections. A certificate is replaced if it is not valid for the next `RENEWAL_DAYS` or does not fit `hosts`.
+    Call this function again at least that often, and from one process at a time.
 
     Args:
         hosts: Addresses, host names and wildcards such as `*.dsql.us-east-1.on.aws`. Loopback is always added.
-        shared: A secret and a domain, for a CA that is the same in several directories and covers the whole domain.
+        shared: Secrets and a domain, for CAs that are the same in several directories and cover the whole domain.
+            The first signs, and the others are only added to the clients' files.
 
     Raises:
         CertificateError: A file is damaged.
@@ -166,12 +169,19 @@ def ensure_local_tls(directory: Path, hosts: Sequence[str], shared: tuple[bytes,
         for name in (_general_name(host.removeprefix("*.")) for host in ([shared[1], *_LOOPBACK] if shared else hosts))
     ]
     constraints = x509.NameConstraints(subtrees, None)
-    found = _load_current(directory / CA_KEY, constraints)
-    builder, key = _derived_authority(shared[0] if shared else os.urandom(32), AUTHORITY_DAYS)
-    if found is None or (shared and found[1].public_key() != key.public_key()):
-        found = _store(directory / CA_KEY, builder.add_extension(constraints, critical=True), key, key), key
+
+    def builder(name: str, key: ec.EllipticCurvePrivateKey) -> x509.CertificateBuilder:
+        return _authority_builder(name, key, AUTHORITY_DAYS).add_extension(constraints, critical=True)
+
+    (name, key), *others = map(derive_authority, dict.fromkeys(shared[0]) if shared else [os.urandom(32)])
+    found = _load_fitting(directory / CA_KEY, constraints)
+    if found is not None and not shared:  # clients keep trusting a renewed CA that has the same name and key
+        name, key = found[0].subject.rfc4514_string().removeprefix("CN="), found[1]
+    if found is None or found[1].public_key() != key.public_key() or not _is_current(found[0]):
+        found = _store(directory / CA_KEY, builder(name, key), key, key), key
     _ensure_leaf(files.key_file, hosts, *found)
-    public = found[0].public_bytes(serialization.Encoding.PEM)
+    authorities = [found[0], *(builder(*each).sign(each[1], hashes.SHA256()) for each in others)]
+    public = b"".join(each.public_bytes(serialization.Encoding.PEM) for each in authorities)
     system = next((file.read_bytes() for file in map(Path, _SYSTEM_BUNDLES) if file.is_file()), b"")
     for file, content in ((files.ca_file, public), (files.bundle_file, system + b"\n" + public)):
         if not file.exists() or file.read_bytes() != content:
@@ -181,15 +191,15 @@ def ensure_local_tls(directory: Path, hosts: Sequence[str], shared: tuple[bytes,
 
 def ensure_server_certificate(file: Path, directory: Path, hosts: Sequence[str]) -> None:
     """Create or renew a certificate and its key in one file, from the CA of `ensure_local_tls`, and with its errors."""
-    _ensure_leaf(file, hosts, *_load(directory / CA_KEY))
+    _ensure_leaf(file, hosts, *load_pair(directory / CA_KEY))
 
 
 def _ensure_leaf(
     file: Path, hosts: Sequence[str], authority: x509.Certificate, authority_key: ec.EllipticCurvePrivateKey
 ) -> None:
     names = x509.SubjectAlternativeName(map(_general_name, hosts))
-    server = _load_current(file, names)
-    if server is None or server[0].issuer != authority.subject:
+    server = _load_fitting(file, names)
+    if server is None or server[0].issuer != authority.subject or not _is_current(server[0]):
         key = ec.generate_private_key(ec.SECP256R1())
         usages = [ExtendedKeyUsageOID.SERVER_AUTH]
         builder = _leaf_builder("Boreal server", key, authority, authority_key, NODE_DAYS, usages)
@@ -211,55 +221,46 @@ def derive_secret(secret: bytes, purpose: str) -> bytes:
     return hmac.digest(secret, purpose.encode(), "sha256")
 
 
-def issue_derived(secret: bytes, names: Sequence[str]) -> tuple[str, str]:
-    """Return (the CA that `secret` determines, a new certificate for a peer with its key) in PEM.
-
-    Every holder of the secret can issue them, and a cluster may sleep for years, so they practically never expire.
-    """
-    builder, authority_key = _derived_authority(secret, DERIVED_DAYS)
-    authority, key = builder.sign(authority_key, hashes.SHA256()), ec.generate_private_key(ec.SECP256R1())
-    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    leaf = (
-        _leaf_builder(names[0], key, authority, authority_key, DERIVED_DAYS, usages)
-        .add_extension(x509.SubjectAlternativeName(map(x509.DNSName, names)), critical=False)
-        .sign(authority_key, hashes.SHA256())
-    )
-    pem = serialization.Encoding.PEM
-    return authority.public_bytes(pem).decode(), (leaf.public_bytes(pem) + _private_pem(key)).decode()
-
-
-def _derived_authority(secret: bytes, days: int) -> tuple[x509.CertificateBuilder, ec.EllipticCurvePrivateKey]:
+def derive_authority(secret: bytes) -> tuple[str, ec.EllipticCurvePrivateKey]:
+    """Return the name and the key of the CA that a secret determines."""
     # 255 bits stay below the order of the curve.
     key = ec.derive_private_key((int.from_bytes(derive_secret(secret, "key")) >> 1) + 1, ec.SECP256R1())
     # Clients look a CA up by its name, and may trust those of several data directories.
-    return _authority_builder(f"Boreal local authority {derive_secret(secret, 'name')[:4].hex()}", key, days), key
+    return f"Boreal local authority {derive_secret(secret, 'name')[:4].hex()}", key
 
 
-def _load(file: Path) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+def load_pair(
+    file: Path, remedy: str = "remove it to have a new one created"
+) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+    """Load a certificate and its key from one file. Raise OSError, or CertificateError with the remedy."""
     try:
         content = file.read_bytes()
         certificate, key = x509.load_pem_x509_certificate(content), serialization.load_pem_private_key(content, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise TypeError("the key is not an elliptic-curve key")
     except (ValueError, TypeError) as error:
-        raise CertificateError(f"{file} is damaged ({error}); remove it to have a new one created") from error
+        raise CertificateError(f"{file} is damaged ({error}); {remedy}") from error
     return certificate, key
 
 
-def _load_current(
+def _load_fitting(
     file: Path, extension: x509.ExtensionType
 ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey] | None:
-    """Load what `_store` wrote. Return None if the certificate is missing, expires soon or lacks the extension."""
+    """Load what `_store` wrote. Return None if the certificate is missing or lacks the extension."""
     try:
-        certificate, key = _load(file)
+        certificate, key = load_pair(file)
     except FileNotFoundError:
         return None
-    remaining = certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)
-    if remaining.days < RENEWAL_DAYS or extension not in [each.value for each in certificate.extensions]:
+    if extension not in [each.value for each in certificate.extensions]:
         level = logging.WARNING if file.name == CA_KEY else logging.INFO  # clients must be given a new CA
-        logger.log(level, "replacing %s, which expires soon or is for other host names", file)
+        logger.log(level, "replacing %s, which is for other host names", file)
         return None
     return certificate, key
+
+
+def _is_current(certificate: x509.Certificate) -> bool:
+    now = datetime.datetime.now(datetime.UTC)
+    return certificate.not_valid_before_utc <= now and (certificate.not_valid_after_utc - now).days >= RENEWAL_DAYS
 
 
 def _store(
@@ -267,7 +268,7 @@ def _store(
 ) -> x509.Certificate:
     """Sign a certificate and write it to one file together with its private key."""
     certificate = builder.sign(signer, hashes.SHA256())
-    replace_file(file, certificate.public_bytes(serialization.Encoding.PEM) + _private_pem(key))
+    replace_file(file, certificate.public_bytes(serialization.Encoding.PEM) + private_pem(key))
     return certificate
 
 
@@ -348,6 +349,34 @@ def peer_contexts(ca_file: str, certificate_file: str, key_file: str) -> tuple[s
         made.append(context)
     made[0].num_tickets = 0  # A resumed session would outlive its certificate.
     return made[0], made[1]
+
+
+class ChangingContext(ssl.SSLContext):
+    """Gives each connection of an event loop the context that is current then. A context cannot forget a CA."""
+
+    _current: Callable[[], tuple[ssl.SSLContext, ssl.SSLContext]]
+
+    @classmethod
+    def pair(
+        cls, current: Callable[[], tuple[ssl.SSLContext, ssl.SSLContext]]
+    ) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+        """Return (server context, client context) for a function that returns the same."""
+        server, client = cls(ssl.PROTOCOL_TLS_SERVER), cls(ssl.PROTOCOL_TLS_CLIENT)
+        server._current = client._current = current
+        return server, client
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        """Begin a connection. Raise OSError if the current context cannot be made."""
+        try:
+            return self._current()[self.protocol == ssl.PROTOCOL_TLS_CLIENT].wrap_bio(*arguments, **options)
+        except CertificateError as error:
+            raise OSError(str(error)) from error
+
+
+def following_peer_contexts(*files: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """Return `peer_contexts` that use, for each new connection, only what the files contain at that time."""
+    load = functools.lru_cache(1)(lambda *_: peer_contexts(*files))
+    return ChangingContext.pair(lambda: load(*[(each.st_ino, each.st_mtime_ns) for each in map(os.stat, files)]))
 
 
 def renew_peer_contexts(contexts: Iterable[ssl.SSLContext], ca_file: str, certificate_file: str, key_file: str) -> None:
@@ -466,11 +495,12 @@ def _write(
     # Create the key with mode 0600, so that it is never readable by others, as it would be before a chmod.
     descriptor = os.open(directory / key_name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "wb") as file:
-        file.write(_private_pem(key))
+        file.write(private_pem(key))
     (directory / certificate_name).write_bytes(public)
 
 
-def _private_pem(key: ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey) -> bytes:
+def private_pem(key: ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey) -> bytes:
+    """Return a private key in PEM, unencrypted."""
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

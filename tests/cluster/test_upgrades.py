@@ -104,7 +104,11 @@ def test_a_fleet_from_before_the_first_release(tmp_path: Path, capfd: pytest.Cap
             with chdir(previous):  # `python -m` prefers the current directory
                 fleet = Fleet(tmp_path, EAST, EAST, EAST)
                 running.push(fleet)
-                fleet.start(0, 1, 2)
+                fleet.launch(0)
+                for number in (1, 2):
+                    fleet.data(number).mkdir(parents=True)
+                    (fleet.data(number) / "fleet.key").write_bytes((fleet.data(0) / "fleet.key").read_bytes())
+                    fleet.launch(number)
                 status = [sys.executable, "-m", "deploy.cli", "fleet", "status", "--data", str(fleet.data(0))]
                 until(lambda: subprocess.run(status, check=False).returncode == 0)
             cluster = fleet.client().create_cluster()
@@ -119,3 +123,4 @@ def test_a_fleet_from_before_the_first_release(tmp_path: Path, capfd: pytest.Cap
         fleet.start(0, 1, 2)
         fleet.settle()
         assert [fleet.run(number, cluster, INSERT) for number in range(3)] == [[(2,)], [(3,)], [(4,)]]
+        until(lambda: not fleet.status().warnings)  # all hosts have their own keys

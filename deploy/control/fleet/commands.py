@@ -1,4 +1,4 @@
-"""The requests of `boreal fleet`. A command reaches its host on the fleet port, with that host's fleet key."""
+"""The requests of `boreal fleet`. A command reaches its host on the fleet port, with that host's own key."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from typing import Literal
 
 import msgspec
 
-from deploy.control.fleet.identity import host_contexts, read_host
+from deploy.control.fleet.host_keys import HostKey
+from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Body, Result, Unavailable, call_on, open_endpoint, peer_at
 from deploy.control.fleet.state import Host, Placement
-from deploy.control.service.settings import ServiceSettings
 from journal.channel import Kind
 
 
@@ -31,11 +31,19 @@ class FleetStatus(msgspec.Struct):
     placements: list[Placement]
     awake: list[str]
     problems: list[str]
+    warnings: list[str] = []
 
 
 STATUS = Kind[bool, FleetStatus]("status")
 DRAIN = Kind[tuple[str, bool], bool]("drain")
 """Starts or stops moving all nodes off the host with this name or ADDRESS:PORT."""
+TOKEN = Kind[bool, str]("token")
+REMOVE = Kind[str, list[str]]("remove")
+"""Ends the admission of a host, and returns the hosts that do not know that yet."""
+ROTATE = Kind[bool, bool]("rotate")
+"""Starts a rotation of the fleet's key or, with True, ends its overlap."""
+ROTATION_STAGE = Kind[bool, tuple[str, list[str]]]("rotation stage")
+"""Returns `Rotation.stage`, and the hosts that have not reached it."""
 PUBLISH = Kind[bool, list[str]]("publish")
 """Commits the changes of the host's access keys, and returns the hosts that do not have them yet."""
 
@@ -43,7 +51,7 @@ PUBLISH = Kind[bool, list[str]]("publish")
 def ask(directory: Path, kind: Kind[Body, Result], body: Body) -> Result:
     """Send a request to the host that runs in a directory. Raise Unavailable or ConfigError if that fails."""
     host = read_host(directory)
-    contexts = host_contexts(directory, ServiceSettings(data_directory=str(directory)).read_fleet_key())
+    contexts = HostKey.read(directory).contexts(directory)
 
     async def run() -> Result:
         endpoint = open_endpoint(contexts)

@@ -8,16 +8,18 @@ import logging
 import shutil
 import socket
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.growth import Growth
-from deploy.control.fleet.identity import LINK, RELAY, host_contexts, own_host
+from deploy.control.fleet.host_keys import JOIN, LINK, RELAY
+from deploy.control.fleet.identity import ensure_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
@@ -28,10 +30,12 @@ from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.registry import MEMBERS, Registry
 from deploy.control.fleet.relay import Relay
 from deploy.control.fleet.repair import Repair
+from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.set_aside import SetAside
 from deploy.control.fleet.state import Changes, Host, State
 from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
+from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.service.api import Calls
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
@@ -81,8 +85,8 @@ class FleetHost:
         sockets: Sequence[socket.socket],
         host_count: int = 0,
     ) -> None:
-        self.on_regions: Callable[[], None] = lambda: None
-        self._regions: Collection[str] = ()
+        self.on_certificates: Callable[[], None] = lambda: None
+        self._certified: object = None
         self._host_count = host_count
         self._started_at = time.monotonic()
         self._settings = settings
@@ -99,13 +103,19 @@ class FleetHost:
             )
             raise refusal
         own = self._own = own_host(settings)
-        contexts, tasks = host_contexts(settings.directory, key), Tasks()
+        ensure_host_key(settings.directory, own.name, state)
+        trust, tasks = Trust(settings.directory, state), Tasks()
         self._tasks = tasks
         presence = Presence(own.name, (own.address, own.port), shared_settings(settings), state.version)
-        links = self._links = Links(presence, contexts, tasks, _network(settings, tasks))
+        links = self._links = Links(presence, trust.contexts, tasks, _network(settings, tasks), trust.refusal)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
         self.tables: Tables = control
-        self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
+        save_trust = tasks.repeat("store the hosts' admissions", trust.save)
+        control.on_rows += [lambda _: trust.update(), lambda _: save_trust()]
+        trust.on_change.append(lambda _: links.close_refused())
+        admission = self._admission = HostAdmission(settings.directory, control, links, trust)
+        self._rotation = KeyRotation(settings.directory, control, links, tasks, self._is_system_steward)
+        self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle, trust)
         orders = MemberOrders(state, links, store)
         self._repair = Repair(settings, control, links, tasks, store, supervisor, orders)
         self._comparison = Comparison(state, links, tasks, store, supervisor)
@@ -118,10 +128,11 @@ class FleetHost:
         self.calls: Calls = self._registry
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
-        relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, contexts[1])
+        relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, trust.contexts[1])
         self.destinations: Destinations = relay
-        handlers = {LINK: links.endpoint.admit, RELAY: relay.serve}
-        port = FleetPort(contexts[0], handlers, self._nodes.find, supervisor, tasks)
+        handlers = {LINK: trust.guard(links.endpoint.admit), RELAY: trust.guard(relay.serve)}
+        handlers[JOIN] = admission.tls, admission.serve_join
+        port = FleetPort(handlers, self._nodes.find, supervisor, tasks)
         for each in sockets:
             tasks.spawn(port.accept(each))
         links.serve(STATUS, self._status)
@@ -135,10 +146,12 @@ class FleetHost:
         self._connect()
 
     async def join(self) -> None:
-        """Return when the fleet knows this host, and the host has what the connected hosts know."""
+        """Return when the fleet knows this host, and the host has what the connected hosts know. Raise JoinError."""
         links, state, name = self._links, self._state, self._own.name
 
         def is_current() -> bool:
+            if links.is_removed:
+                raise JoinError(f"this host {REMOVED}")
             newest = max(each.version for each in links.present.values())
             return name in state.hosts and links.present[name].applied_version >= newest
 
@@ -183,9 +196,9 @@ class FleetHost:
     def _connect(self) -> None:
         self._links.connect_to(known_addresses(self._settings, self._state))
         self._publish_soon()
-        if self._regions != self.calls.regions:
-            self._regions = self.calls.regions
-            self.on_regions()
+        if self._certified != (certified := (self.calls.regions, self._state.fleet_keys)):
+            self._certified = certified
+            self.on_certificates()
 
     def _changes(self) -> Changes:
         known = self._state.hosts.get(self._own.name)
@@ -193,14 +206,16 @@ class FleetHost:
         changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
         if own != known:
             changes["host", own.name] = own
-        return changes
+        return changes | self._admission.contribution()
 
     async def _publish(self) -> None:
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
         self._announce_failures()
         self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
-        if self._state.version:
-            await self._control.change(self._changes)
+        if self._links.is_removed:
+            raise Unavailable(f"this host {REMOVED}. {JOIN_HINT}")
+        if self._state.version and self._changes():
+            await self._control.transact(lambda: self._admission.commit(self._changes()))
 
     def _announce_failures(self) -> None:
         nodes = self._nodes
@@ -228,6 +243,9 @@ class FleetHost:
         placement = self._state.placements.get(record.placement)
         node = self._repair.steward(placement) if placement is not None else None
         return node is not None and node.identifier == record.identifier
+
+    def _is_system_steward(self) -> bool:
+        return self._repair.steward(self._state.placements[SYSTEM]) is not None
 
     async def _warnings(self, _: bool) -> list[str]:
         locked = sorted(self._nodes.locked())
@@ -292,8 +310,9 @@ class FleetHost:
         problems += [f"region {each} is unreachable; `boreal cluster list` shows what works" for each in sorted(lost)]
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
         awake = sorted({key for presence in links.present.values() for key in presence.demanded})
+        warnings = self._admission.warnings() + self._rotation.warnings()
         return FleetStatus(
-            hosts, list(state.placements.values()), awake, problems + self._problems(names_clusters=True)
+            hosts, list(state.placements.values()), awake, problems + self._problems(names_clusters=True), warnings
         )
 
     def _label(self, key: str) -> str:

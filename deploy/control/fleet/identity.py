@@ -5,27 +5,36 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import secrets
-import ssl
 import sys
-import tempfile
 import time
 from pathlib import Path
 
 import msgspec
 
 from deploy import VERSION
-from deploy.control.fleet.state import DIGEST_KEY, GENERATION_SHIFT, Changes, Host, Node, Placement, Slot, State
+from deploy.control.fleet import host_keys
+from deploy.control.fleet.host_keys import HostKey
+from deploy.control.fleet.state import (
+    ADMISSIONS,
+    DIGEST_KEY,
+    GENERATION_SHIFT,
+    Admission,
+    Changes,
+    Host,
+    Node,
+    Placement,
+    Slot,
+    State,
+)
+from deploy.control.fleet.trust import JOIN_HINT
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.fleet_keys import FleetKeys
 from deploy.control.service.settings import ServiceSettings
-from deploy.server.certificates import derive_secret, issue_derived, peer_contexts
 from deploy.server.config import ConfigError
 from frontend.wire.auth.access_keys import AccessKeys
 from journal.durable_files import fsync_directory, replace_file
 
 HOST_FILE_NAME = "host.json"
-LINK, RELAY = "host", "relay"
-"""The TLS server names under which a host itself is reached on its fleet port."""
 
 
 def own_host(settings: ServiceSettings) -> Host:
@@ -76,13 +85,14 @@ def read_host(directory: Path) -> Host:
         raise refusal from error
 
 
-def host_contexts(directory: Path, fleet_key: FleetKeys) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Return the (server, client) contexts for mutual TLS between hosts. No node's certificate is valid for them."""
-    with tempfile.NamedTemporaryFile("w", dir=directory) as file:
-        authority, identity = issue_derived(derive_secret(fleet_key.all[0], "hosts"), [LINK, RELAY])
-        file.write(identity + authority)
-        file.flush()
-        return peer_contexts(file.name, file.name, file.name)
+def ensure_host_key(directory: Path, name: str, state: State) -> None:
+    """Give a host of an earlier release its own key. Raise ConfigError if any other host has none."""
+    if not (directory / host_keys.FILE_NAME).exists():
+        if name not in state.hosts or name in state.read(ADMISSIONS):
+            refusal = ConfigError(f"{directory} has no {host_keys.FILE_NAME}, and fleet.key alone admits no host")
+            refusal.next_step = JOIN_HINT
+            raise refusal
+        HostKey.for_upgrade(name, state.fleet_keys).write(directory)
 
 
 async def found(settings: ServiceSettings) -> None:
@@ -94,16 +104,20 @@ async def found(settings: ServiceSettings) -> None:
     is_new, pending = not settings.fleet_key_file.exists(), settings.fleet_key_file.with_suffix(".pending")
     if is_new and not pending.exists():
         if (settings.directory / HOST_FILE_NAME).exists():
-            raise ConfigError(f"this host already belongs to a fleet: copy {settings.fleet_key_file} from another one")
+            raise ConfigError("this host already belongs to a fleet: bring it back with `boreal fleet join`")
         replace_file(pending, secrets.token_hex(32).encode() + b"\n")
     fleet_key = FleetKeys.parse(pending.read_text()) if is_new else settings.read_fleet_key()
     if not (keys := AccessKeys(settings.access_keys_file)).all():
         keys.create("admin")
     host, slot = own_host(settings), Slot("", "full", SYSTEM)
+    if not (settings.directory / host_keys.FILE_NAME).exists():
+        HostKey(host.name).write(settings.directory)
+    admission = Admission(HostKey.read(settings.directory).certificate, f"{host.address}:{host.port}")
     with contextlib.closing(State(settings.directory, fleet_key)) as state:
         generation = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1)
         system = Placement(f"{SYSTEM}{generation}", (slot,) * 3, (Node(1, host.name, slot, is_founder=True),), 1)
         changes: Changes = {("host", host.name): host, ("placement", SYSTEM): system}
+        changes[ADMISSIONS.name, host.name] = admission
         changes |= {("key", key.id): key for key in keys.all() if key.id not in state.keys}
         version = generation << GENERATION_SHIFT
         kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1) if row.key != DIGEST_KEY]

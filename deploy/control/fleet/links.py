@@ -12,9 +12,10 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from deploy.control.fleet.identity import LINK
+from deploy.control.fleet.host_keys import LINK, peer_certificate
 from deploy.control.fleet.state import Placement, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
+from deploy.control.fleet.trust import REMOVED
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Channel, Endpoint, Kind, Reply
 from journal.configuration import Peer
@@ -83,7 +84,7 @@ _PING = Kind[bool, bool]("ping")
 
 
 class Links:
-    """This host's connections. Every host has the same name in TLS, because all have the fleet's key.
+    """This host's connections.
 
     Attributes:
         network: Opens all connections to other hosts.
@@ -91,6 +92,7 @@ class Links:
         late: The connected hosts that have not answered during the last `PROBES_MAX` calls of `probe`.
         on_change: Callbacks for changes of `present` and `late`.
         problem: Why the latest attempt to connect failed.
+        is_removed: Another host has said that this one has been removed from the fleet.
     """
 
     def __init__(
@@ -99,13 +101,16 @@ class Links:
         contexts: tuple[ssl.SSLContext, ssl.SSLContext],
         tasks: Tasks,
         network: Network | None = None,
+        refusal: Callable[[bytes], str] = lambda _: "",
     ) -> None:
+        self._refusal = refusal
         self.network = network or SystemNetwork()
         self.name = own.name
         self.present = {own.name: own}
         self.late: set[str] = set()
         self.on_change: list[Callable[[], None]] = []
         self.problem = ""
+        self.is_removed = False
         self.endpoint = open_endpoint(contexts, network)
         self.endpoint.serve(_PRESENCE, self._on_presence)
         self.endpoint.serve(_PING, lambda _, __, reply: reply(True))
@@ -156,6 +161,12 @@ class Links:
         for address in addresses:
             if address not in self._dialers:
                 self._dialers[address] = self._tasks.spawn(self._dial(address))
+
+    def close_refused(self) -> None:
+        """Close the connections for whose certificate the constructor's `refusal` now gives a reason."""
+        for channel in self.endpoint.channels:
+            if not channel.writer.is_closing() and self._refusal(peer_certificate(channel.writer)):
+                channel.close()
 
     def serve(self, kind: Kind[Body, Result], handler: Callable[[Body], Awaitable[Result]]) -> None:
         """Register the handler of a request. The caller gets its expected errors as `Unavailable`."""
@@ -218,11 +229,13 @@ class Links:
             ):
                 try:
                     channel = await self.endpoint.connect(peer_at(address))
+                    self.close_refused()  # the host may have been removed since the handshake
                     channel.send(_PRESENCE, self.present[self.name])
                 except ssl.SSLCertVerificationError:
-                    self.problem = f"{address[0]}:{address[1]} has another fleet.key"
+                    self.problem = f"{address[0]}:{address[1]} is not a known host of this fleet"
                 except OSError as error:
                     self.problem = f"{address[0]}:{address[1]}: {error or 'no answer'}"
+                    self.is_removed |= f"{self.name} {REMOVED}" in self.problem
             await asyncio.sleep(REDIAL_SECONDS)
 
     def _on_presence(self, channel: Channel, presence: Presence, _: Reply) -> None:
@@ -272,7 +285,7 @@ def known_addresses(settings: ServiceSettings, state: State) -> set[Address]:
 
 
 def open_endpoint(contexts: tuple[ssl.SSLContext, ssl.SSLContext], network: Network | None = None) -> Endpoint:
-    """Return the end of a host's channels, or of those of a command that has the fleet's key."""
+    """Return the end of a host's channels, or of those of a command that has the host's key."""
     environment = dataclasses.replace(real_environment(), network=network or SystemNetwork())
     return Endpoint(environment, "fleet", LINK, "", *contexts)
 

@@ -24,9 +24,13 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from deploy.control.fleet.admission import join
+from deploy.control.fleet.commands import TOKEN, ask
 from deploy.control.fleet.host import FleetHost
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
 from deploy.control.fleet.registry import MEMBERS
+from deploy.control.fleet.state import Admission
+from deploy.control.fleet.trust import Admissions
 from deploy.control.service.fork_server import preload
 from deploy.control.service.local_hosts import FAULTS_NAME, is_serving
 from deploy.control.service.server import prepare_directory, run_service
@@ -203,13 +207,33 @@ def run_local_fleet(
                 asyncio.run(found(first))
             for each in others:
                 prepare_directory(each)
-                replace_file(each.fleet_key_file, first.fleet_key_file.read_bytes())
             replace_file(first.directory / _LAYOUT, msgspec.json.encode([_place(host) for host in hosts]))
             faults = FleetFaults(hosts)
             faults.reset()
             faults.set_wan(delays)
         preload()
         _launch(hosts, announce, report, shows_secret=shows_secret)
+
+
+def needs_token(host: ServiceSettings, directories: Sequence[Path]) -> bool:
+    """Check whether a host is new, or has been removed according to the hosts in these directories."""
+    if not (host.fleet_key_file.exists() and (host.directory / HOST_FILE_NAME).exists()):
+        return True
+    newest = max(map(Admissions.read, directories), key=lambda each: each.version)
+    return bool(newest.by_name.get(read_host(host.directory).name, Admission()).removed_under)
+
+
+def enroll(host: ServiceSettings, directories: Sequence[Path]) -> None:
+    """Join a stopped host with a token from a host in one of these directories. Raise ClusterError if none gives one."""
+    deadline, reason = time.monotonic() + WAIT_SECONDS_MAX, "no other host is running"
+    while time.monotonic() < deadline:
+        for directory in filter(holder, directories):
+            try:
+                return asyncio.run(join(host, ask(directory, TOKEN, True)))
+            except (BorealError, OSError) as error:
+                reason = str(error)
+        time.sleep(POLL_SECONDS)
+    raise ClusterError(f"the host in {host.directory} could not join: {reason}")
 
 
 def _launch(
@@ -232,6 +256,9 @@ def _launch(
         signal.pthread_sigmask(signal.SIG_UNBLOCK, signals)
         fleet_of = partial(FleetHost, host_count=len(hosts) if announces else 0)
         try:
+            directories = [each.directory for each in hosts]
+            if not (is_ready and host.fleet_key_file.exists()) and needs_token(host, directories):
+                enroll(host, directories)
             send = sender.send if announces else lambda _: None
             run_service(host, send, shows_secret=shows_secret, fleet_of=fleet_of, is_preloaded=True)
         except (BorealError, OSError) as error:
@@ -250,7 +277,8 @@ def _launch(
     received: list[int] = []
     for each in signals:
         signal.signal(each, lambda number, _: received.append(number))
-    children, is_ready = [start(host, announces=host is hosts[0]) for host in hosts], False
+    is_ready = False
+    children = [start(host, announces=host is hosts[0]) for host in hosts]
     try:
         while (latest := received.pop() if received else None) in (None, signal.SIGHUP):
             for number, (host, child) in enumerate(zip(hosts, children, strict=True)):

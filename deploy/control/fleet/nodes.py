@@ -13,11 +13,13 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from deploy.control.fleet.control import Control
+from deploy.control.fleet.host_keys import fingerprint
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.placement import new_placement, with_node
 from deploy.control.fleet.registry import with_peers
 from deploy.control.fleet.state import Changes, Host, Node, Placement, Row
 from deploy.control.fleet.tasks import EXPECTED, Tasks
+from deploy.control.fleet.trust import Trust
 from deploy.control.service.clusters import (
     DATA_NAME,
     SYSTEM,
@@ -32,7 +34,6 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import StreamReport
 from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.wake_file import DIFFERS_NAME
-from deploy.server.certificates import derive_secret, issue_derived
 from deploy.server.config import MemberSetting
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from journal.channel import Kind
@@ -75,11 +76,12 @@ class LocalNodes:
         store: ClusterStore,
         supervisor: Supervisor,
         lifecycle: Lifecycle,
+        trust: Trust,
     ) -> None:
         self.held: dict[str, float] = {}  # since when, on the monotonic clock
         self.has_outdated_keys = False  # the latest attempt to store them has failed or is overdue
         self._settings = settings
-        self._fleet_key = settings.read_fleet_key().all[0]
+        self._trust = trust
         self._state = control.state
         self._links = links
         self._tasks = tasks
@@ -97,6 +99,7 @@ class LocalNodes:
         self._draining: set[str] = set()  # identifiers
         self._wake = tasks.repeat("update this host's clusters", self._apply)
         control.on_rows.append(self._on_rows)
+        trust.on_change.append(self._on_trust)
         links.on_change.append(self._hold)
         links.serve(RETIRE, self._retire)
         supervisor.on_demand = self._announce_demand
@@ -193,6 +196,16 @@ class LocalNodes:
                 self._stale.add(self._state.clusters[name].placement)
             self._are_keys_stale |= table == "key"
         self._wake()
+
+    def _on_trust(self, hosts: set[str]) -> None:
+        self._stale.update(each.placement for each in self._store.all() if hosts & self._peer_hosts(each))
+        self._wake()
+
+    def _peer_hosts(self, record: Cluster) -> set[str]:
+        """Return the hosts that have or had nodes of a journal. A gateway still connects after it has been dropped."""
+        placement = self._state.placements.get(record.placement)
+        hosts = {node.host for node in placement.all_nodes} if placement is not None else set()
+        return hosts.union(record.membership.issuers if record.membership is not None else ())
 
     async def _apply(self) -> None:
         version = self._state.version
@@ -296,12 +309,15 @@ class LocalNodes:
     async def _save(self, new: Cluster) -> None:
         old, membership = self._store.get(new.identifier), new.membership
         assert membership is not None
-        if old is not None and old.membership is not None:
+        peers = self._peer_hosts(new) | self._peer_hosts(old or new)
+        hosts = {name: each for name, each in self._trust.certificates.items() if name in peers}
+        issuers = {name: fingerprint(each) for name, each in hosts.items()}
+        if old is not None and old.membership is not None and old.membership.issuers == issuers:
             credentials = old.membership.credentials
         else:
             names = [membership.own.name, membership.own.host.partition("@")[0]]
-            credentials = issue_derived(derive_secret(self._fleet_key, f"journal {membership.journal}"), names)
-        new = replace(new, membership=replace(membership, credentials=credentials))
+            credentials = self._trust.key.node_credentials(membership.journal, names, hosts.values())
+        new = replace(new, membership=replace(membership, credentials=credentials, issuers=issuers))
         if old is not None and new.status == "CREATING":  # this host makes the copy, and knows first how it ended
             new = replace(new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since)
         if new == old:

@@ -31,19 +31,18 @@ class FleetPort:
     """Accepts the connections of other hosts and of their nodes.
 
     Args:
-        handlers: Serve the connections for the host itself, by server name, after a handshake with `tls`.
+        handlers: Serve the connections for the host itself, by server name, each after a handshake with its context.
+            They call `PeerReader.introduced` once the other end is authenticated.
         find: Returns the identifier of the local node with a server name, or None.
     """
 
     def __init__(
         self,
-        tls: ssl.SSLContext,
-        handlers: Mapping[str, ConnectionHandler],
+        handlers: Mapping[str, tuple[ssl.SSLContext, ConnectionHandler]],
         find: Callable[[str], str | None],
         supervisor: Supervisor,
         tasks: Tasks,
     ) -> None:
-        self._tls = tls
         self._handlers = handlers
         self._find = find
         self._supervisor = supervisor
@@ -65,27 +64,28 @@ class FleetPort:
 
     async def _serve(self, connected: socket.socket, address: str) -> None:
         self._pending.enter(pending := ClientConnection(connected), address)
+
+        def release() -> None:
+            self._pending.leave(pending)
+            connected.close()
+
         try:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             header = await self._peek(connected, _HEADER_BYTES)
             record = await self._peek(connected, _HEADER_BYTES + int.from_bytes(header[3:]))
             name = server_name(record[_HEADER_BYTES + 4 :])  # our own ClientHello fits in one record
-            if (handler := self._handlers.get(name)) is not None:
-                reader = PeerReader()
+            if name in self._handlers:
+                (tls, handler), reader = self._handlers[name], PeerReader()
+                reader.introduced = release
                 protocol = asyncio.StreamReaderProtocol(reader)
-                transport, _ = await self._loop.connect_accepted_socket(
-                    lambda: protocol, connected.dup(), ssl=self._tls
-                )
-                self._pending.leave(pending)
-                connected.close()
+                transport, _ = await self._loop.connect_accepted_socket(lambda: protocol, connected.dup(), ssl=tls)
                 await handler(reader, asyncio.StreamWriter(transport, protocol, reader, self._loop))
             elif (identifier := self._find(name)) is not None:
                 await self._supervisor.hand_over_peer(identifier, connected)
         except OSError as error:  # includes ssl.SSLError
             logger.debug("dropped a connection from %s: %r", address, error)
         finally:
-            self._pending.leave(pending)
-            connected.close()
+            release()
 
     async def _peek(self, connected: socket.socket, count: int) -> bytes:
         """Wait for the first `count` bytes, and leave them in the socket. Raise OSError if it closes first."""

@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 
 from deploy.control.fleet.control import Control
-from deploy.control.fleet.identity import found, host_contexts, read_host
+from deploy.control.fleet.identity import ensure_host_key, found, read_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.state import State
 from deploy.control.fleet.tasks import Tasks
+from deploy.control.fleet.trust import Trust
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
 
@@ -25,10 +26,13 @@ async def recover(settings: ServiceSettings) -> None:
         presence = Presence(
             own.name, (own.address, own.port), shared_settings(settings), state.version, is_stopping=True
         )
-        links = Links(presence, host_contexts(settings.directory, key), tasks)
+        ensure_host_key(settings.directory, own.name, state)
+        trust = Trust(settings.directory, state)
+        links = Links(presence, trust.contexts, tasks)
         closing.push_async_callback(tasks.close)
         closing.push_async_callback(links.endpoint.close)
         control = Control(state, links, tasks, settings.directory)
+        control.on_rows.append(lambda _: trust.update())
         control.on_rows.append(lambda _: links.connect_to(known_addresses(settings, state)))
         links.connect_to(known_addresses(settings, state))
         with contextlib.suppress(Unavailable):  # meanwhile, the copy catches up with the hosts that answer

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from deploy.control.fleet.identity import RELAY
+from deploy.control.fleet.host_keys import RELAY
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Node, State

@@ -15,18 +15,22 @@ import contextlib
 import hashlib
 import sqlite3
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from deploy.control.fleet import host_keys
 from deploy.control.service.clusters import Cluster, Role
-from deploy.control.service.fleet_keys import FleetKeys
+from deploy.control.service.fleet_keys import FleetKeys, key_id
+from deploy.control.service.settings import FLEET_KEY_NAME
 from deploy.control.service.tables import Changes as Changes
-from deploy.control.service.tables import TableCache
+from deploy.control.service.tables import Table, TableCache
+from deploy.server.config import ConfigError
 from frontend.wire.auth.access_keys import AccessKey
+from journal.durable_files import replace_file
 
 FILE_NAME = "fleet.db"
 GENERATION_SHIFT = 30
@@ -137,6 +141,49 @@ class Placement(msgspec.Struct, frozen=True):
         return [each for each in nodes if each.slot == node.slot and each.number != node.number]
 
 
+class Admission(msgspec.Struct, frozen=True):
+    """A host's right to connect. It outlasts the `Host` record of one that has only been silent.
+
+    Attributes:
+        removed_under: Empty, or the ID of the fleet's key at the time when the host lost that right.
+    """
+
+    certificate: bytes = b""
+    address: str = ""
+    removed_under: str = ""
+
+
+class Rotation(msgspec.Struct, frozen=True):
+    """The latest rotation of the fleet's key.
+
+    Attributes:
+        current, signing, trusted: The IDs of the keys with these roles in `FleetKeys`.
+        access_keys: The IDs of those that were valid when it started.
+        sender, encrypted: A certificate, and fleet.key under its `HostKey.cipher` with each host, by fingerprint.
+    """
+
+    stage: Literal["starting", "overlap", "finishing", "finished"]
+    current: str
+    signing: str
+    trusted: tuple[str, ...]
+    access_keys: tuple[str, ...]
+    sender: bytes
+    encrypted: dict[str, bytes]
+
+
+def _with_roles(keys: FleetKeys, rotation: Rotation | None) -> FleetKeys:
+    if rotation is None:
+        return FleetKeys(keys.all, keys.all[0], keys.all[0], keys.all[:1])
+    if rotation.current not in (by_id := {key_id(key): key for key in keys.all}):
+        refusal = ConfigError(f"this {FLEET_KEY_NAME} is from before the latest `boreal fleet rotate`")
+        refusal.next_step = "Use a copy of the file that was made after that rotation."
+        raise refusal
+    trusted = tuple([by_id[each] for each in rotation.trusted])
+    return FleetKeys(keys.all, by_id[rotation.current], by_id[rotation.signing], trusted)
+
+
+ADMISSIONS, _ROTATIONS = Table("admission", Admission), Table("rotation", Rotation)
+ROTATION_KEY = _ROTATIONS.name, ""
 _TYPES: dict[str, type] = {"host": Host, "cluster": Cluster, "placement": Placement, "key": AccessKey}
 
 
@@ -181,6 +228,7 @@ class State:
         version: 0 until the host has joined.
         deleted: The names of the placements that have been deleted.
         node_counts: The number of nodes by host.
+        fleet_keys: They keep the secrets of access keys out of the system cluster's journal and backups.
         read: Returns the records of any further `Table`.
     """
 
@@ -199,8 +247,7 @@ class State:
         )
         self._others = TableCache()
         self.read = self._others.read
-        # The secrets of access keys must not be readable in the system cluster's journal and backups.
-        self._cipher = fleet_keys.cipher()
+        self.fleet_keys = self._stored_keys = fleet_keys
         self._thread = ThreadPoolExecutor(1)
         self._file = sqlite3.connect(directory / FILE_NAME, check_same_thread=False)
         self._file.executescript(
@@ -210,19 +257,22 @@ class State:
         )
         self._remember(self._read(0, "", -1))
 
+    @property
+    def rotation(self) -> Rotation | None:
+        """Return the latest rotation, or None if the fleet still has its first key."""
+        return self.read(_ROTATIONS).get(ROTATION_KEY[1])
+
     def close(self) -> None:
         """Close the file."""
         self._thread.shutdown()
         self._file.close()
 
-    def encode(self, version: int, changes: Mapping[tuple[str, str], object]) -> list[Row]:
+    def encode(self, version: int, changes: Changes) -> list[Row]:
         """Return the rows of a commit."""
-        rows = []
+        rows, cipher = [], _with_roles(self.fleet_keys, changes.get(ROTATION_KEY, self.rotation)).cipher()
         for (table, name), record in changes.items():
             body = b"" if record is None else msgspec.json.encode(record)
-            rows.append(
-                Row(version, f"{table}/{name}", (self._cipher.encrypt(body) if table == "key" else body).decode())
-            )
+            rows.append(Row(version, f"{table}/{name}", (cipher.encrypt(body) if table == "key" else body).decode()))
         return rows
 
     async def rows_after(self, version: int, key: str, count_max: int = PAGE_ROWS) -> list[Row]:
@@ -274,6 +324,10 @@ class State:
 
     def _write(self, rows: Sequence[Row], kept: Path | None) -> None:
         """Store rows. If `kept` is given, first move all present rows to that file."""
+        if (keys := self._keys_with(rows, None if kept else self.rotation)) != self._stored_keys:
+            if (file := self._directory / FLEET_KEY_NAME).exists():  # a fleet that is being founded gets it last
+                replace_file(file, keys.text().encode())
+            self._stored_keys = keys
         with self._file:
             if kept is not None:
                 with contextlib.closing(sqlite3.connect(kept)) as copy:
@@ -281,7 +335,22 @@ class State:
                 self._file.execute("DELETE FROM records")
             self._file.executemany("REPLACE INTO records VALUES (?, ?, ?)", rows)
 
+    def _keys_with(self, rows: Sequence[Row], rotation: Rotation | None) -> FleetKeys:
+        """Return the keys once these rows follow a state with this rotation. Raise ConfigError if one is missing."""
+        keys, wanted = self.fleet_keys, "/".join(ROTATION_KEY)
+        for row in rows:
+            if row.key == wanted:
+                rotation = msgspec.json.decode(row.body, type=Rotation)
+        is_new = rotation is not None and rotation.current not in map(key_id, keys.all)
+        if rotation is not None and is_new and (self._directory / host_keys.FILE_NAME).exists():
+            own = host_keys.HostKey.read(self._directory)
+            if encrypted := rotation.encrypted.get(host_keys.fingerprint(own.certificate)):
+                keys = keys.including(FleetKeys.parse(own.cipher(rotation.sender).decrypt(encrypted).decode()).all)
+        return _with_roles(keys, rotation)
+
     def _remember(self, rows: Sequence[Row]) -> None:
+        self.fleet_keys = self._keys_with(rows, self.rotation)
+        cipher = self.fleet_keys.cipher()
         self.digest.add(rows)
         for row in rows:
             self.version = row.version
@@ -292,7 +361,7 @@ class State:
             if isinstance(old := records.pop(name, None), Placement):
                 self.node_counts.subtract(node.host for node in old.all_nodes)
             if row.body:
-                body = self._cipher.decrypt(row.body) if table == "key" else row.body
+                body = cipher.decrypt(row.body) if table == "key" else row.body
                 records[name] = msgspec.json.decode(body, type=_TYPES[table])
                 if table == "placement":
                     self.node_counts.update(node.host for node in records[name].all_nodes)

@@ -427,8 +427,10 @@ class _ClusterProcess:
                     self._listener.registry.cancel(message.process_id, message.secret)
                 case StreamOrders() | Grant():
                     self._streams.receive(message)
+                case Reload() if self._has_started:
+                    self._node.reload()  # before the next client, which may trust only a new CA
                 case Reload():
-                    self._must_reload = True  # the node may still be starting
+                    self._must_reload = True  # the node is still starting
                     self._changed.set()
                 case Sleep():
                     self._asked = message

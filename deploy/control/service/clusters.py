@@ -81,6 +81,7 @@ class Membership(msgspec.Struct, frozen=True):
     Attributes:
         is_founder: Whether it starts the journal. Any other member gets its data from those in `members`.
         credentials: The contents of `CREDENTIAL_NAMES`, which are valid only among the nodes of this journal.
+        issuers: The hosts whose nodes the credentials accept, each with the fingerprint of its certificate.
     """
 
     journal: str
@@ -92,6 +93,7 @@ class Membership(msgspec.Struct, frozen=True):
     credentials: tuple[str, str] = ("", "")
     conflict_window_seconds: int = 300
     peers: tuple[PeerCluster, ...] = ()
+    issuers: dict[str, str] = {}
 
     @property
     def is_member(self) -> bool:
@@ -166,6 +168,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         peer_regions: The regions in which the fleet is to create the peers of a new or restored cluster.
         profile: The cluster's profile, or "" for that of the service.
         owner_verifier: The SCRAM verifier of the password in the cluster's URL, or "". Peers have the same one.
+            During a rotation of the fleet's key, the earlier ones follow after spaces.
         streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """

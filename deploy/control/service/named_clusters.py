@@ -30,7 +30,7 @@ from deploy.server.config import is_loopback
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
 from frontend.wire.auth.admission import OWNER_ROLE
 from frontend.wire.auth.iam import ADMIN_ROLE, action_for
-from frontend.wire.auth.scram import make_verifier, parse_verifier, password_matches
+from frontend.wire.auth.scram import ScramVerifier, make_verifier, parse_verifier, password_matches
 from frontend.wire.auth.sigv4 import create_token
 
 NAME_TAG = "Name"
@@ -45,6 +45,15 @@ CONNECT_SECONDS_MAX = 10
 
 Group = list[Cluster]
 """The clusters that share a journal."""
+
+
+def owner_verifier(secret: bytes, salt: bytes) -> str:
+    """Return the verifier of the password that the service's secret gives for a salt."""
+    return str(make_verifier(_owner_password(secret, salt), salt=salt))
+
+
+def _owner_password(secret: bytes, salt: bytes) -> str:
+    return derive_secret(secret, f"owner password {salt.hex()}")[:16].hex()
 
 
 class Condition(NamedTuple):
@@ -105,7 +114,7 @@ class NamedClusters:
         self._hosts = hosts
         self._monitor = monitor
         self._operations_in = operations_in
-        self._secret = settings.password_secret()
+        settings.password_secret()  # creates it
 
     async def call(self, request: model.Shape, caller: Caller) -> Response:
         """Authorize and carry out a request, with the errors of `Operations.call`."""
@@ -286,8 +295,12 @@ class NamedClusters:
             )
         return replace(group[0], status="DELETING", deletion_protection=False, failure=None)
 
-    def _password(self, salt: bytes) -> str:
-        return derive_secret(self._secret, f"owner password {salt.hex()}")[:16].hex()
+    def _password(self, verifier: ScramVerifier) -> str:
+        settings = self._settings  # a rotation reaches one cluster after the other
+        for secret in reversed(settings.read_fleet_key().all if settings.fleet_host else [settings.password_secret()]):
+            if password_matches(verifier, password := _owner_password(secret, verifier.salt)):
+                return password
+        raise ApiError("ConflictException", "the password cannot be shown: the service's secret has changed")
 
     def _with_new_password(self, cluster: Cluster) -> Cluster:
         if (profile := cluster.profile or self._settings.profile) != "postgres":
@@ -295,7 +308,7 @@ class NamedClusters:
         if cluster.status == "PENDING_SETUP":
             raise invalid("the cluster is PENDING_SETUP: connect its peers first")
         salt = secrets.token_bytes(16)
-        return replace(cluster, owner_verifier=str(make_verifier(self._password(salt), salt=salt)))
+        return replace(cluster, owner_verifier=owner_verifier(self._settings.password_secret(), salt))
 
     def _urls(self, group: Group, region: str, caller: Caller) -> Response:
         """Return the forms of the URL, with the hosts of `region` first, or else those of the caller's region."""
@@ -303,13 +316,11 @@ class NamedClusters:
         if region not in ("", *map(self._region, group)):
             raise invalid(f"the cluster is not in {region}: choose from {', '.join(map(self._region, group))}")
         first, *_ = group = sorted(group, key=lambda each: self._region(each) != (region or caller.region))
-        if (verifier := parse_verifier(first.owner_verifier)) is None:
+        if (verifier := parse_verifier(first.owner_verifier.partition(" ")[0])) is None:
             endpoint, key, user = settings.endpoint(first.identifier, first.region), caller.key, ADMIN_ROLE
             password = create_token(key.id, key.secret, self._region(first), endpoint, action_for(user), TOKEN_SECONDS)
         else:
-            user, password = OWNER_ROLE, self._password(verifier.salt)
-            if not password_matches(verifier, password):
-                raise ApiError("ConflictException", "the password cannot be shown: the service's secret has changed")
+            user, password = OWNER_ROLE, self._password(verifier)
         hosts = [
             (each, *address)
             for each in group

@@ -62,12 +62,12 @@ RENEWAL_CHECK_SECONDS = 86_400.0
 
 
 class Fleet(Adopter, Protocol):
-    """A host's part in a fleet (`deploy.control.fleet.host`). It calls `on_regions` when `calls.regions` changes."""
+    """A host's part in a fleet (`deploy.control.fleet.host`). It calls `on_certificates` for new regions or CAs."""
 
     calls: Calls
     tables: Tables
     destinations: Destinations
-    on_regions: Callable[[], None]
+    on_certificates: Callable[[], None]
 
     async def join(self) -> None:
         """Wait until the host can serve clients."""
@@ -189,7 +189,8 @@ async def _serve(
             await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
             if stop.is_set():
                 return
-            fleet.on_regions = reload.set
+            joined.result()
+            fleet.on_certificates = reload.set
             reload.set()
         path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
         command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
@@ -242,7 +243,8 @@ def _certificates(settings: ServiceSettings, regions: Collection[str] = ()) -> L
     """Create or renew the server certificate. A change of its names replaces the CA, so it has as few as possible."""
     if settings.fleet_host:  # all hosts have the same CA, for the whole domain
         names = [f"*.dsql.{region}.{settings.domain}" for region in {settings.region, *regions}]
-        shared = (derive_secret(settings.read_fleet_key().signing, "clients"), settings.domain)
+        keys = settings.read_fleet_key()
+        shared = [derive_secret(key, "clients") for key in (keys.signing, *keys.trusted)], settings.domain
         return ensure_local_tls(settings.tls_directory, names, shared)
     name = _api_name(settings)
     has_own_name = settings.api_uses_tls and name.partition(".")[2] != settings.zone
@@ -266,6 +268,7 @@ async def _renew(
             files = _certificates(settings, calls.regions)
             router.certificates = ServerCertificates(settings, files)
             api.tls = router.certificates.local
+            _publish(settings, files, shows_secret=False, is_multi_region=False)  # its access key may have been revoked
         except (BorealError, OSError) as error:
             logger.error("could not renew the certificates: %s", error)
         supervisor.reload()

@@ -214,7 +214,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             return FleetKeys.parse(self.fleet_key_file.read_text())
         except (OSError, ValueError) as error:
             refusal = ConfigError(f"could not read {self.fleet_key_file}: {error}")
-            refusal.next_step = "Copy it from another host of the fleet, or create a fleet with `boreal fleet init`."
+            refusal.next_step = "Join a fleet with `boreal fleet join`, or create one with `boreal fleet init`."
             raise refusal from error
 
     def password_secret(self) -> bytes:

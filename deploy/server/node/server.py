@@ -43,7 +43,13 @@ import msgspec
 from deploy import VERSION
 from deploy.server.admin.api import SOCKET_NAME, Control
 from deploy.server.backup.status_file import read_record
-from deploy.server.certificates import certificate_expiry_times, names_in, peer_contexts, renew_peer_contexts
+from deploy.server.certificates import (
+    certificate_expiry_times,
+    following_peer_contexts,
+    names_in,
+    peer_contexts,
+    renew_peer_contexts,
+)
 from deploy.server.config import Config, ConfigError, NodeSettings
 from deploy.server.data.checkpoints import Checkpoints
 from deploy.server.data.disk_space import DiskSpace
@@ -250,7 +256,7 @@ class Node:
             shutil.rmtree(left, ignore_errors=True)
         self._prepare_local_gateways_directory()
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
-        context.peer_tls = _peer_tls(config.node)
+        context.peer_tls = _peer_tls(config.node, is_hosted=bool(context.hosted_as))
         if self._faults is not None:
             context.spawn(self._faults.run())
         journal = self.journal = journal_of(context)
@@ -365,7 +371,7 @@ class Node:
         """
         try:
             tls, access = load_tls(self.config), load_access(self.config, self._peers)
-            if self._context.peer_tls[0] is not None:
+            if self._context.peer_tls[0] is not None and not self._context.hosted_as:
                 renew_peer_contexts(self._context.peer_tls, *self.config.node.peer_files)
         except BorealError as error:
             logger.error("could not reload certificates and access rules: %s", error)
@@ -666,7 +672,7 @@ async def _sweep_scratch_directories(directory: Path) -> None:
         await asyncio.sleep(60)
 
 
-def _peer_tls(node: NodeSettings) -> tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None]:
+def _peer_tls(node: NodeSettings, *, is_hosted: bool) -> tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None]:
     if not node.members or node.peer_tls == "off":
         return None, None
     names = names_in(node.peer_certificate_file)
@@ -674,4 +680,4 @@ def _peer_tls(node: NodeSettings) -> tuple[ssl.SSLContext, ssl.SSLContext] | tup
         raise ConfigError(
             f"peer_certificate_file {node.peer_certificate_file}: the certificate is for {names}, not {node.name}"
         )
-    return peer_contexts(*node.peer_files)
+    return (following_peer_contexts if is_hosted else peer_contexts)(*node.peer_files)

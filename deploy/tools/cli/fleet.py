@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import sys
+import time
 from collections.abc import Callable, Coroutine
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -20,6 +23,7 @@ if TYPE_CHECKING:
     from deploy.control.fleet.commands import FleetStatus
     from deploy.control.service.settings import ServiceSettings
 
+ROTATION_SECONDS_MAX = 600.0
 _data = directory_option("--data", help="Directory of any running host [default: as for `boreal status`].")
 _config = file_option("--config", "config_file", help="TOML configuration file of `boreal serve` on this host.")
 
@@ -34,7 +38,7 @@ def fleet() -> None:
 def init(config_file: Path | None) -> None:
     """Make this host the first of a new fleet. Its service must be stopped.
 
-    Run this once, on one host. The others need a copy of the file fleet.key and the setting fleet_seeds.
+    Run this once, on one host. The others join with `boreal fleet token` and `boreal fleet join`.
     """
     from deploy.control.fleet.identity import found
 
@@ -45,7 +49,75 @@ def init(config_file: Path | None) -> None:
             "Start it with `boreal serve`.",
         )
     _run_stopped(found, settings)
-    click.echo(f"created a fleet; copy {settings.fleet_key_file} into the data directory of each other host")
+    click.echo(f"created a fleet; keep a copy of {settings.fleet_key_file} in a safe place, because a restore needs it")
+    click.echo("start this host with `boreal serve`, and run `boreal fleet token` for each other host")
+
+
+@fleet.command()
+@_data
+def token(data: Path | None) -> None:
+    """Print a token with which one host can join. It lasts for an hour, or until this host restarts."""
+    from deploy.control.fleet.commands import TOKEN, ask
+
+    click.echo(ask(_running_host(data), TOKEN, True))
+
+
+@fleet.command()
+@click.argument("text", metavar="TOKEN")
+@_config
+def join(text: str, config_file: Path | None) -> None:
+    """Join a fleet with a TOKEN from `boreal fleet token`, or with - for standard input. The service must be stopped.
+
+    This also brings back a host that has been removed, and replaces the key of one that has not.
+    """
+    from deploy.control.fleet import admission
+
+    _run_stopped(partial(admission.join, token=sys.stdin.read() if text == "-" else text), _settings(config_file))
+    click.echo("joined the fleet; start this host with `boreal serve`")
+
+
+@fleet.command()
+@click.argument("host")
+@_data
+def remove(host: str, data: Path | None) -> None:
+    """Refuse HOST and its nodes from now on, and rebuild them elsewhere. It must be stopped or cut off."""
+    from deploy.control.fleet.commands import REMOVE, ask
+
+    _warn_of(ask(_running_host(data), REMOVE, host))
+    click.echo(f"removed {host}; unless its disk has been erased, run `boreal fleet rotate`")
+
+
+@fleet.command()
+@_data
+@click.option("--finish", is_flag=True, help="End the overlap: revoke the old access keys, passwords and CA.")
+@click.option("--yes", is_flag=True, help="Finish without asking.")
+def rotate(data: Path | None, finish: bool, yes: bool) -> None:
+    """Replace the fleet's key, the clients' CA, the passwords in URLs and the access keys.
+
+    The old ones stay valid until --finish, so that clients can change over without downtime.
+    """
+    from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE, ask
+
+    host = _running_host(data)
+    if finish and not yes:
+        click.confirm(
+            "Clients with an access key, URL or ca.pem from before the rotation will fail. Continue?", abort=True
+        )
+    ask(host, ROTATE, finish)
+    if not finish:
+        click.echo(f"save a copy of {host / 'fleet.key'} now: earlier copies do not restore later backups")
+    deadline = time.monotonic() + ROTATION_SECONDS_MAX
+    while (answer := ask(host, ROTATION_STAGE, True))[0] in ("starting", "finishing"):
+        if time.monotonic() > deadline:
+            raise CommandError(f"the rotation is still {answer[0]}", "It continues by itself; see `boreal status`.")
+        time.sleep(0.5)
+    _warn_of(answer[1])
+    click.echo(
+        f"finished; load dsql.env again, and give clients {host / 'tls/ca.pem'} again, which now lacks the old CA"
+        if finish
+        else f"give clients {host / 'tls/ca.pem'}, new access keys and the new URLs of `boreal cluster url`, and then "
+        "run `boreal fleet rotate --finish`"
+    )
 
 
 @fleet.command()
@@ -116,6 +188,8 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
         for each in found.hosts:
             for warning in each.warnings:
                 click.echo(f"warning: host {each.host.name}: {warning}")
+        for warning in found.warnings:
+            click.echo(f"warning: {warning}")
         for line in [f"clusters awake: {len(found.awake)}", *(f"problem: {each}" for each in found.problems)]:
             click.echo(line)
     raise SystemExit(int(bool(found.problems)))
@@ -126,12 +200,22 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
 @_data
 @click.option("--cancel", is_flag=True, help="Let the host take nodes again.")
 def drain(host: str, data: Path | None, cancel: bool) -> None:
-    """Move all nodes off HOST, which is a name or ADDRESS:PORT. The fleet forgets it once it is empty and stopped."""
+    """Move all nodes off HOST, which is a name or ADDRESS:PORT. The fleet removes it once it is empty and stopped."""
     from deploy.control.fleet.commands import DRAIN, ask
+
+    ask(_running_host(data), DRAIN, (host, not cancel))
+    click.echo(f"{host} takes nodes again" if cancel else f"draining {host}; `boreal status` shows the progress")
+
+
+def _running_host(data: Path | None) -> Path:
     from deploy.control.service.local_hosts import surviving_host
 
-    ask(surviving_host(fleet_directory(data)), DRAIN, (host, not cancel))
-    click.echo(f"{host} takes nodes again" if cancel else f"draining {host}; `boreal status` shows the progress")
+    return surviving_host(fleet_directory(data))
+
+
+def _warn_of(behind: list[str]) -> None:
+    if behind:
+        click.echo(f"warning: these hosts do not have the change yet: {', '.join(behind)}", err=True)
 
 
 def _settings(config_file: Path | None) -> ServiceSettings:

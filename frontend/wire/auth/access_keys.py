@@ -82,6 +82,11 @@ class AccessKey(msgspec.Struct, frozen=True):
         return account_of(self.principal)
 
 
+def new_credentials() -> tuple[str, str]:
+    """Return a random ID and a random secret for an access key."""
+    return "BRLK" + base64.b32encode(secrets.token_bytes(10)).decode(), secrets.token_hex(20)
+
+
 def account_of(arn: str) -> str:
     """Return the account field of an ARN (`arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`)."""
     return arn.split(":")[4]
@@ -161,10 +166,8 @@ class AccessKeys:
             AccessKeyError: An argument is malformed, the ID is in use, or there are `KEYS_MAX` active keys.
             OSError: The file cannot be written.
         """
-        if key_id is None:
-            key_id = "BRLK" + base64.b32encode(secrets.token_bytes(10)).decode()
-        if secret is None:
-            secret = secrets.token_hex(20)
+        new_id, new_secret = new_credentials()
+        key_id, secret = new_id if key_id is None else key_id, new_secret if secret is None else secret
         given = [("name", name), ("account", account), ("access key ID", key_id), ("secret", secret)]
         for what, text in given + [("action", action) for action in actions]:
             pattern, description = _FORMATS[what]

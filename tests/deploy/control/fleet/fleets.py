@@ -21,10 +21,11 @@ import psycopg
 from deploy.control.fleet.commands import STATUS, FleetStatus, ask
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Unavailable
-from deploy.control.fleet.local import FleetFaults
+from deploy.control.fleet.local import FleetFaults, enroll, needs_token
 from deploy.control.fleet.state import Placement, State
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import ControlError, fetch_node_state
+from deploy.server.config import load_settings
 from deploy.server.sandbox.local_cluster import parse_wan
 from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.service.aws import Dsql, Service
@@ -75,7 +76,6 @@ class Fleet:
         self.faults.reset()
         self.faults.set_wan(parse_wan(wan, region_count) if wan else SMALL_WAN)
         boreal("fleet", "init", "--config", self.config(0))
-        self._key = (self.data(0) / "fleet.key").read_bytes()
 
     def __enter__(self) -> Fleet:
         try:
@@ -99,15 +99,30 @@ class Fleet:
         return read_host(self.data(number)).name
 
     def start(self, *numbers: int) -> None:
+        """Start hosts. Those that are new or have been removed join with a token."""
+        directories = list(map(self.data, range(len(self.regions))))
+
         def start(number: int) -> None:
-            self.data(number).mkdir(parents=True, exist_ok=True)
-            (self.data(number) / "fleet.key").write_bytes(self._key)
-            self.services[number] = Service(
-                self.data(number).parent, "--config", str(self.config(number)), pg_port=self._pg_ports[number]
-            )
+            if needs_token(settings := self.settings(number), directories):
+                self.data(number).mkdir(0o700, parents=True, exist_ok=True)
+                enroll(settings, directories)
+            try:
+                self.launch(number)
+            except AssertionError:
+                if not needs_token(settings, directories):
+                    raise
+                start(number)  # it was drained, and has been removed while it was starting
 
         with ThreadPoolExecutor(len(numbers)) as threads:
             list(threads.map(start, numbers))
+
+    def launch(self, number: int) -> None:
+        self.services[number] = Service(
+            self.data(number).parent, "--config", str(self.config(number)), pg_port=self._pg_ports[number]
+        )
+
+    def settings(self, number: int) -> ServiceSettings:
+        return load_settings(ServiceSettings, self.config(number), {}, {})
 
     def stop(self, number: int) -> None:
         self.services.pop(number).__exit__()

@@ -15,6 +15,7 @@ import psycopg
 import pytest
 from msgspec.structs import replace
 
+from deploy.control.fleet.host_keys import HostKey
 from deploy.control.fleet.nodes import LocalNodes
 from deploy.control.fleet.state import Host, Node, Placement, Slot, State
 from deploy.control.fleet.tasks import Tasks
@@ -104,7 +105,10 @@ def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path, c
         state.hosts["host"] = Host(name="host", region=EAST, zone="a", address="127.0.0.1", port=7400)
         state.clusters[name], state.placements[name] = cluster, Placement(name, (member.slot,), (member, gateway))
         state.clusters["peer"] = replace(cluster, identifier="peer", peers=(name,))
-        nodes = LocalNodes(settings, Mock(state=state), links, Mock(spawn=tasks.spawn), store, supervisor, Mock())
+        trust = Mock(key=HostKey("host"), certificates={})
+        nodes = LocalNodes(
+            settings, Mock(state=state), links, Mock(spawn=tasks.spawn), store, supervisor, Mock(), trust
+        )
         await nodes._apply()
         (store.directory(name) / "policy.json.tmp").mkdir()  # the member's record cannot be written
         state.clusters[changed] = replace(state.clusters[changed], policy=DENY)

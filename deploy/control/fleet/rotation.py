@@ -1,0 +1,168 @@
+"""Replaces the fleet's key, and all that clients hold because of it.
+
+    rotate ─▶ starting ──add the new passwords──▶ overlap ──rotate --finish──▶ finishing ──drop the old ones──▶ finished
+
+A command commits one stage. The steward of the system cluster does the rest from the state alone, so any host may crash
+at any time. Connections between hosts and between nodes do not depend on this key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.admission import absent, removal
+from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE
+from deploy.control.fleet.control import Control
+from deploy.control.fleet.host_keys import HostKey, fingerprint
+from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, Changes, Rotation
+from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.audit import record_action
+from deploy.control.service.fleet_keys import KEY_BYTES, key_id
+from deploy.control.service.named_clusters import owner_verifier
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey, new_credentials
+from frontend.wire.auth.scram import parse_verifiers
+
+CHECK_SECONDS = 0.5
+CLUSTERS_MAX = 20
+"""How many clusters get their passwords in one transaction. Each takes some milliseconds of the event loop."""
+RELOAD_SECONDS = 3.0
+"""How long the old CA stays in `ca.pem` after all hosts have told their nodes to use the new one."""
+_LISTED_MAX = 10
+
+
+class KeyRotation:
+    """Serves `boreal fleet rotate`, and carries out its stages while `is_in_charge` is true."""
+
+    def __init__(
+        self, directory: Path, control: Control, links: Links, tasks: Tasks, is_in_charge: Callable[[], bool]
+    ) -> None:
+        self._directory = directory
+        self._control = control
+        self._state = control.state
+        self._is_in_charge = is_in_charge
+        links.serve(ROTATE, self._rotate)
+        links.serve(ROTATION_STAGE, self._stage)
+        tasks.repeat("continue the rotation of the fleet's key", self._advance, CHECK_SECONDS)
+
+    def warnings(self) -> list[str]:
+        """Return what the disk of a removed host, or an earlier fleet.key, still gives access to."""
+        state, found = self._state, []
+        current = key_id(state.fleet_keys.current)
+        if removed := [name for name, each in state.read(ADMISSIONS).items() if each.removed_under == current]:
+            found.append(
+                f"the disks of removed hosts ({_listed(removed)}) have access keys, the passwords in URLs and the key "
+                "of the clients' CA; erase them, or run `boreal fleet rotate`"
+            )
+        if state.rotation is not None and state.rotation.stage == "finishing":
+            found.append("a rotation is finishing; the old passwords in some URLs may still be valid")
+        elif state.rotation is not None and state.rotation.stage != "finished":
+            found.append(
+                "until `boreal fleet rotate --finish`, the old CA, the old passwords in URLs and these old access keys "
+                f"are valid: {_listed([each.id for each in self._exposed(state.rotation)]) or 'none'}"
+            )
+        return found
+
+    def _exposed(self, rotation: Rotation) -> list[AccessKey]:
+        return [key for key in map(self._state.keys.get, rotation.access_keys) if key and key.revoked_at is None]
+
+    async def _rotate(self, finishes: bool) -> bool:
+        async def work() -> Changes:
+            await self._control.commit(changes := self._finish() if finishes else self._start())
+            return changes
+
+        if changes := await self._control.transact(work):
+            details = {
+                "key": changes[ROTATION_KEY].current,
+                "removedHosts": " ".join(name for table, name in changes if table == ADMISSIONS.name),
+                "oldAccessKeys": " ".join(changes[ROTATION_KEY].access_keys),
+            }
+            action = "FinishKeyRotation" if finishes else "StartKeyRotation"
+            await asyncio.to_thread(record_action, self._directory, action, details)
+        return True
+
+    async def _stage(self, _: bool) -> tuple[str, list[str]]:
+        return self._state.rotation.stage if self._state.rotation else "finished", await self._control.spread()
+
+    def _start(self) -> Changes:
+        state, admissions = self._state, self._state.read(ADMISSIONS)
+        for name in state.hosts.keys() - admissions.keys():
+            raise Unavailable(f"host {name} has no key of its own yet: start it, or run `boreal fleet remove {name}`")
+        if state.rotation is not None and state.rotation.stage == "finishing":
+            raise Unavailable("the previous rotation is finishing: wait for it with `boreal fleet rotate --finish`")
+        new, sender = secrets.token_bytes(KEY_BYTES), HostKey("rotation")
+        keys = state.fleet_keys = state.fleet_keys.including([new])
+        receivers = [admissions[name].certificate for name in state.hosts if not admissions[name].removed_under]
+        changes: Changes = {("key", key.id): key for key in state.keys.values() if key.revoked_at is None}
+        changes[ROTATION_KEY] = Rotation(
+            stage="starting",
+            current=key_id(new),
+            signing=key_id(keys.signing),
+            trusted=(key_id(keys.signing), key_id(new)),
+            access_keys=tuple([name for _, name in changes]),
+            sender=sender.certificate,
+            encrypted={fingerprint(each): sender.cipher(each).encrypt(keys.text().encode()) for each in receivers},
+        )
+        for name in absent(state):
+            changes |= removal(state, name)
+        return changes
+
+    def _finish(self) -> Changes:
+        if (rotation := self._state.rotation) is None:
+            raise Unavailable("no rotation has been started: run `boreal fleet rotate` first")
+        if rotation.stage in ("finishing", "finished"):
+            return {}
+        now = int(time.time())
+        keys = {key.id: replace(key, secret="", revoked_at=now) for key in self._exposed(rotation)}
+        left = [key for key in (self._state.keys | keys).values() if key.revoked_at is None]
+        if not any(map(_is_operators, left)):  # dsql.env and the commands on the hosts need one
+            for old in list(filter(_is_operators, keys.values()))[:1]:
+                new = AccessKey(*new_credentials(), old.principal, old.actions, now)
+                keys[new.id] = new
+        changes: Changes = {("key", name): key for name, key in keys.items()}
+        return changes | {ROTATION_KEY: replace(rotation, stage="finishing", signing=rotation.current)}
+
+    async def _advance(self) -> None:
+        state = self._state
+        if (
+            (rotation := state.rotation) is None
+            or rotation.stage in ("overlap", "finished")
+            or not self._is_in_charge()
+        ):
+            return
+        names = sorted({each.placement for each in state.clusters.values() if each.owner_verifier})
+        for first in range(0, len(names), CLUSTERS_MAX):
+            await self._control.change(partial(self._passwords, rotation, names[first : first + CLUSTERS_MAX]))
+            await asyncio.sleep(0)
+        await self._control.spread()
+        done = replace(rotation, stage="overlap")
+        if rotation.stage == "finishing":
+            await asyncio.sleep(RELOAD_SECONDS)
+            done = replace(rotation, stage="finished", trusted=(rotation.current,), access_keys=())
+        await self._control.change(lambda: {ROTATION_KEY: done} if state.rotation == rotation else {})
+
+    def _passwords(self, rotation: Rotation, placements: list[str]) -> Changes:
+        """Return the changes of some clusters. SCRAM can accept two passwords only if they have the same salt."""
+        changes: Changes = {}
+        for cluster in self._state.clusters.values() if self._state.rotation == rotation else ():
+            if cluster.placement in placements and (old := parse_verifiers(cluster.owner_verifier)):
+                new = owner_verifier(self._state.fleet_keys.current, old[0].salt)
+                kept = map(str, old if rotation.stage == "starting" else ())
+                if (text := " ".join(dict.fromkeys([new, *kept]))) != cluster.owner_verifier:
+                    changes["cluster", cluster.identifier] = replace(cluster, owner_verifier=text)
+        return changes
+
+
+def _is_operators(key: AccessKey) -> bool:
+    return key.account == DEFAULT_ACCOUNT and not {"*", "dsql:*"}.isdisjoint(key.actions)
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(names[:_LISTED_MAX]) + (f" and {len(names) - _LISTED_MAX} more" if names[_LISTED_MAX:] else "")
