@@ -45,6 +45,11 @@ _AS_SERVICE = (
     f'[ -d {DIRECTORY} ] || install -d -m 0700 -o "$user" -g "$user" {DIRECTORY}\n'
     'cd /; umask 077; runuser -u "$user" --'
 )
+_SERVICE_VARIABLES = """
+[ ! -f /etc/boreal/service.env ] || while IFS= read -r line || [ -n "$line" ]; do
+    case "$line" in [A-Za-z]*=[\\"\\']*) eval "export $line" ;; [A-Za-z]*=*) export "$line" ;; esac
+done < /etc/boreal/service.env
+"""
 _START = f"""
 systemctl enable --quiet {UNIT}; systemctl reset-failed {UNIT} 2> /dev/null || true; systemctl start --no-block {UNIT}
 for _ in $(seq {2 * STALLED_SECONDS_MAX}); do
@@ -65,6 +70,9 @@ class Rollout(Remotes):
         kept: The operator's state directory.
         archive: Returns the package to install. It is called only if a host needs one.
         say: Prints a message for the operator.
+
+    Attributes:
+        backup: A backup target and the text of its key, if the fleet is to be restored and not created.
     """
 
     def __init__(
@@ -77,6 +85,7 @@ class Rollout(Remotes):
     ) -> None:
         super().__init__({name: host.ssh or host.address for name, host in inventory.hosts.items()}, sockets)
         self.facts: dict[str, Facts] = {}
+        self.backup: tuple[str, str] | None = None
         self._settings = {name: inventory.service(name) for name in inventory.hosts}
         self._addresses = {name: (each.fleet_host, each.fleet_port) for name, each in self._settings.items()}
         self._texts = inventory.configurations()
@@ -117,12 +126,13 @@ class Rollout(Remotes):
     def plan(self) -> dict[str, list[str]]:
         """Describe what `apply` does on each host."""
         plans: dict[str, list[str]] = {}
+        founding = "restore the fleet" if self.backup else "create a NEW fleet"
         for name, facts in self.facts.items():
             changed = f": {', '.join(self._changed(name))}" if facts.files[CONFIGURATION] else ""
             steps = {
                 f"install {self._releases[name]}": self._releases[name] != facts.release,
                 f"write {CONFIGURATION}{changed}": bool(self._changed(name)),
-                "join the fleet" if self._key or plans else "create a NEW fleet": not facts.files[KEY_FILE],
+                "join the fleet" if self._key or plans else founding: not facts.files[KEY_FILE],
                 "restart the service" if facts.is_active else "start the service": self._must_start(name),
             }
             plans[name] = list(filter(steps.get, steps))
@@ -137,8 +147,13 @@ class Rollout(Remotes):
         self._joined = [name for name, facts in self.facts.items() if facts.files[KEY_FILE]] or [first]
         if not self._key:
             self._install(first, self._releases[first], self._texts[first])
-            init = f"{_AS_SERVICE} boreal fleet init --config {CONFIGURATION} > /dev/null; cat {KEY_FILE}"
-            self._key = self.remotes[first].run(init)
+            if self.backup:
+                self._say(self._restore(first, founds=True).strip())
+            else:
+                self.remotes[first].run(f"{_AS_SERVICE} boreal fleet init --config {CONFIGURATION}")
+            self._key = self.remotes[first].run(f"cat {KEY_FILE}")
+        elif self.backup:
+            self._say(f"note: continuing the fleet that is on {self._joined[0]}; to start over, erase {DIRECTORY}")
         self._kept.mkdir(0o700, parents=True, exist_ok=True)
         replace_file(self._kept / FINGERPRINT_NAME, _fingerprint(self._key).encode())
         states = self.each(lambda remote: remote.run(f"systemctl is-active {UNIT} || true").strip())
@@ -152,6 +167,8 @@ class Rollout(Remotes):
             elif self._changed(name):
                 self._write(name, self._texts[name])
         for each in self._wait(first, lambda status: status.problems).hosts:
+            for warning in each.warnings:
+                self._say(f"warning: {each.host.address}: {warning}")
             if (each.host.address, each.host.port) not in self._addresses.values():
                 drain = f"boreal fleet drain {each.host.name} --data {DIRECTORY}"
                 self._say(f"note: {each.host.address} is not in the inventory; to retire it, run `{drain}` on a host")
@@ -177,8 +194,9 @@ class Rollout(Remotes):
         key, file = self.facts[name].files[KEY_FILE], self._kept / FINGERPRINT_NAME
         if key and _fingerprint(key) != (file.read_text() if file.exists() else _fingerprint(self._key)):
             yield f"{KEY_FILE} is that of another fleet; remove the host from the inventory, or erase {DIRECTORY}"
-        if not self._key and file.exists():
-            yield f"no listed host is in the fleet; add one that is, or delete {file} to create a new, EMPTY fleet"
+        if not (self._key or self.backup) and file.exists():
+            advice = f"add one that is, run `boreal fleet restore`, or delete {file} to create a new, EMPTY fleet"
+            yield f"no listed host is in the fleet; {advice}"
         if self.facts[name].files[SOCKET_FILE]:
             yield "gateways no longer start on demand; move its clients, and run `systemctl disable boreal.socket`"
         present = self._present(name)
@@ -247,11 +265,21 @@ class Rollout(Remotes):
         remote = self.remotes[name]
         self._install(name, release, text)
         if name not in self._joined:
+            if self.backup:
+                self._restore(name, founds=False)
             token = self.remotes[self._joined[0]].run(f"boreal fleet token --data {DIRECTORY}")
             remote.run(f"{_AS_SERVICE} boreal fleet join - --config {CONFIGURATION}", token.encode())
         remote.run(_START)
         self._wait(name, obstacles)
         remote.run(f"rm {UNFINISHED_FILE}")
+
+    def _restore(self, name: str, *, founds: bool) -> str:
+        """Run `boreal fleet restore` on a host, and return its output. Only root can write KMS keys anywhere."""
+        assert self.backup is not None
+        (target, key), run = self.backup, self.remotes[name].run
+        command = f"boreal fleet restore {shlex.quote(target)} --key - --config {CONFIGURATION}"
+        run(f"{_SERVICE_VARIABLES}{_AS_SERVICE} true; {command} --keys-only", key.encode())
+        return run(f"{_SERVICE_VARIABLES}{_AS_SERVICE} {command}", key.encode()) if founds else ""
 
     def _install(self, name: str, release: str, text: str) -> None:
         """Put a release and a configuration in place, and stop the service."""

@@ -43,8 +43,9 @@ STARTS_MAX = 64
 def replaced_directory_message(name: str) -> str:
     """Return the rejection message for a member whose data directory has been replaced."""
     return (
-        f"{name} has another data directory than before and has lost its Raft state. On the leader, run: "
-        f"boreal node member remove {name}, boreal node member add {name} …; then start it with joining = true"
+        f"{name} has another data directory than before and has lost its Raft state. A fleet rebuilds it by itself. "
+        f"Otherwise run on the leader: boreal node member remove {name}, boreal node member add {name} …; then start "
+        "it with joining = true"
     )
 
 

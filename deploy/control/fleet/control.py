@@ -172,7 +172,10 @@ class Control:
         def behind() -> list[str]:
             return [name for name in self.state.hosts if name not in present or present[name].applied_version < version]
 
-        await self._links.wait_until(lambda: present.keys().isdisjoint(behind()), SPREAD_SECONDS_MAX)
+        def is_saved() -> bool:  # or a restore could undo a revocation that has been acknowledged
+            return all((each.saved_version or version) >= version for each in present.values())
+
+        await self._links.wait_until(lambda: present.keys().isdisjoint(behind()) and is_saved(), SPREAD_SECONDS_MAX)
         return behind()
 
     async def _follow(self) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from deploy.control.fleet import restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
@@ -25,7 +26,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.monitor import FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
-from deploy.control.fleet.placement import Capacity, plan
+from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.registry import MEMBERS, Registry
 from deploy.control.fleet.relay import Relay
@@ -33,10 +34,12 @@ from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.set_aside import SetAside
 from deploy.control.fleet.state import Changes, Host, State
+from deploy.control.fleet.state_backup import StateBackup
 from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.service.api import Calls
+from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
@@ -93,7 +96,6 @@ class FleetHost:
         self._store = store
         self._supervisor = supervisor
         self._maintenance = maintenance
-        maintenance.is_in_charge = self._is_steward
         key = settings.read_fleet_key()
         state = self._state = State(settings.directory, key)
         if not (state.version or settings.fleet_seeds):
@@ -126,6 +128,8 @@ class FleetHost:
         )
         self._registry = Registry(settings, control, links, store, loads, monitor)
         self.calls: Calls = self._registry
+        self._state_backup = StateBackup(settings, control, links, tasks, self._is_steward, self._registry.save)
+        self.backup_scope: BackupScope = self._state_backup
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
         relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, trust.contexts[1])
@@ -204,6 +208,7 @@ class FleetHost:
         known = self._state.hosts.get(self._own.name)
         own = replace(self._own, is_draining=known is not None and known.is_draining)
         changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
+        changes = restoration.progress(self._settings, self._state, self._links, self._store) | changes
         if own != known:
             changes["host", own.name] = own
         return changes | self._admission.contribution()
@@ -218,9 +223,9 @@ class FleetHost:
             await self._control.transact(lambda: self._admission.commit(self._changes()))
 
     def _announce_failures(self) -> None:
-        nodes = self._nodes
+        nodes, damaged = self._nodes, self._maintenance.damaged
         self._links.announce(
-            failing=nodes.failing(self._maintenance.damaged), locked=nodes.locked(), unfit=nodes.unfit()
+            failing=nodes.failing(damaged), damaged=nodes.damaged(damaged), locked=nodes.locked(), unfit=nodes.unfit()
         )
 
     async def _publish_now(self, _: bool) -> list[str]:
@@ -234,6 +239,9 @@ class FleetHost:
             found = [each for each in self._state.hosts.values() if name in (each.name, f"{each.address}:{each.port}")]
             if len(found) != 1:
                 raise Unavailable(f"the fleet has {len(found) or 'no'} hosts that match {name}")
+            # A drain that cannot finish would only keep new clusters out of the region.
+            if is_draining and self._links.is_up(found[0].name) and (why := drain_obstacle(self._state, found[0].name)):
+                raise Unavailable(why)
             await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
 
         await self._control.transact(work)
@@ -255,7 +263,9 @@ class FleetHost:
                 f"the files of {len(kept)} removed member(s) cannot be compared with their clusters, such as "
                 f"{kept[0]}; delete them unless hosts have run from old disk images"
             )
-        return self._maintenance.warnings + keys
+        if self._state_backup.error:
+            keys.append(f"the backup of the fleet's state has failed: {self._state_backup.error}")
+        return self._maintenance.warnings + keys + restoration.warnings(self._store)
 
     async def _differences(self, _: bool) -> list[str]:
         found = [f"{each} has changes that the fleet has lost" for each in self._state.all_set_aside()]
@@ -331,6 +341,10 @@ class FleetHost:
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
+        problems += filter(
+            None, [drain_obstacle(state, name) for name, each in state.hosts.items() if each.is_draining]
+        )
+        problems += restoration.problems(state)
         degraded, moving, outdated = [], [], []
         releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
         for key, placement in state.placements.items():

@@ -52,6 +52,7 @@ def own_host(settings: ServiceSettings) -> Host:
         region_sets=settings.region_sets,
         client_host=settings.client_host(),
         pg_port=settings.pg_port,
+        backup_target=settings.backup_address,
     )
     if earlier is None:
         replace_file(file, msgspec.json.encode(host))

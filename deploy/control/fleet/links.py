@@ -51,6 +51,8 @@ class Presence(msgspec.Struct, frozen=True):
         demanded: The placements whose nodes must all run, because one on this host has demand.
         failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
         unfit: (placement, number) of the failing members whose files the other members reject for good.
+        damaged: Those of `failing` whose files are known to be wrong, so that waiting does not help.
+        saved_version: That of the state in its backup target, or None unless it writes that, and with success.
         digest: That of its copy of the state at `version`, or 0 if unknown.
         locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
         is_outdated: It cannot store the state or the access keys, so its nodes would miss revocations.
@@ -72,6 +74,8 @@ class Presence(msgspec.Struct, frozen=True):
     is_outdated: bool = False
     unfit: frozenset[tuple[str, int]] = frozenset()
     digest: int = 0
+    damaged: frozenset[str] = frozenset()
+    saved_version: int | None = None
 
     @property
     def has_space(self) -> bool:

@@ -13,8 +13,9 @@ import msgspec
 from deploy.control.fleet.links import Body, Links, Result, Unavailable
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Host, Node, Placement, State
+from deploy.control.service.backups import Backup
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore
-from deploy.control.service.maintenance import Backup, Maintenance
+from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.monitor import NODE_SECONDS_MAX, Monitor, NodeReport
 from deploy.control.service.operations import Response
 from deploy.control.service.supervisor import Supervisor

@@ -108,8 +108,7 @@ class LocalNodes:
 
     def find(self, server_name: str) -> str | None:
         """Return the identifier of the node that other nodes reach under a TLS server name."""
-        journal = server_name.rpartition("-")[0]
-        for identifier in self._identifiers.get(journal, (SYSTEM,)):
+        for identifier in self._identifiers.get(cluster_of(server_name), (SYSTEM,)):
             record = self._store.get(identifier)
             if record and record.membership and record.membership.own.host.startswith(f"{server_name}@"):
                 return identifier
@@ -120,6 +119,11 @@ class LocalNodes:
         records = filter(None, map(self._store.get, self._supervisor.failing | damaged))
         members = [each for each in records if each.membership is not None and each.membership.is_member]
         return frozenset(self._unapplied.union(each.placement for each in members))
+
+    def damaged(self, identifiers: set[str]) -> frozenset[str]:
+        """Return `Presence.damaged`, given the same identifiers."""
+        records = filter(None, map(self._store.get, identifiers))
+        return frozenset(each.placement for each in records if each.membership and each.membership.is_member)
 
     def unfit(self) -> frozenset[tuple[str, int]]:
         """Return `Presence.unfit`."""

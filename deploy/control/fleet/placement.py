@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.state import Host, Node, Placement, Slot, State
+from deploy.control.service.clusters import new_identifier
 from deploy.control.service.settings import ServiceSettings
 from journal.proposals.transaction_ids import LEASED_NODES
 
@@ -42,6 +43,24 @@ def new_placement(slots: list[Slot], settings: ServiceSettings) -> Placement:
     """Return the placement of a new journal, without nodes."""
     window_seconds = settings.cluster_config().limits.conflict_window_seconds
     return Placement(slots[0].cluster, tuple(slots), conflict_window_seconds=window_seconds)
+
+
+def emptied(placement: Placement) -> Placement:
+    """Return a placement without nodes, whose new journal refuses the old members. Certificates limit its name."""
+    journal = f"{placement.key}-{new_identifier()[:4]}"
+    return Placement(journal, placement.slots, conflict_window_seconds=placement.conflict_window_seconds)
+
+
+def drain_obstacle(state: State, name: str) -> str:
+    """Return why a host's members could not move even if all other hosts were up, or ""."""
+    unwanted = {name, *(each.name for each in state.hosts.values() if each.is_draining)}
+    capacity = Capacity(state.hosts, state.node_counts, state.hosts.keys() - unwanted, unwanted)
+    for placement in state.placements.values():
+        is_here = any(node.host == name for node in placement.nodes)
+        if is_here and (slot := choose(placement, capacity).get(state.hosts[name])):
+            place = slot.region or "the fleet"
+            return f"{place} has no other host for the members of host {name}: add one with `boreal fleet token`"
+    return ""
 
 
 def choose(placement: Placement, capacity: Capacity) -> dict[Host, Slot]:

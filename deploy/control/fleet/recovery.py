@@ -41,7 +41,7 @@ async def recover(settings: ServiceSettings) -> None:
         if len(links.present) < 2 or not 0 < max(each.version for each in links.present.values()) <= state.version:
             raise _refusal(
                 "no other host has confirmed that this host's copy of the fleet's state is the newest",
-                "Start all remaining hosts, and try again. If there is none, restore the backups into a new fleet.",
+                "Start all remaining hosts, and try again. If there is none, use `boreal fleet restore`.",
             )
     await found(settings)
 

@@ -20,7 +20,7 @@ from deploy.control.service.clusters import Cluster, ClusterStore, new_identifie
 from deploy.control.service.model import ApiError, invalid
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import Condition, NamedClusters
-from deploy.control.service.operations import Caller, Operations, Response, over_quota
+from deploy.control.service.operations import Caller, Operations, Response, RestoreCluster, over_quota
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Kind
 
@@ -79,7 +79,7 @@ class Registry:
 
         if type(request).__name__ in model.POLLED_OPERATIONS:
             return await run()
-        if model.ALL_OPERATIONS[type(request).__name__].method == "GET":
+        if not isinstance(request, RestoreCluster) and model.ALL_OPERATIONS[type(request).__name__].method == "GET":
             with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
                 await self._control.refresh()
             return await run()
@@ -137,24 +137,39 @@ class Registry:
         if cluster.status == "DELETING":
             group = [cluster.identifier, *(cluster.peers if cluster.placement else ())]
             changes = {("cluster", each): None for each in group}
-            if cluster.placement:
+            if self._gets_last_backup(self._state.clusters[cluster.identifier]):
+                for each in (cluster, *filter(None, map(self.get, cluster.peers))):
+                    deleting = replace(each, status="DELETING", awaits_backup=True, deletion_protection=False)
+                    changes["cluster", each.identifier] = deleting
+            elif cluster.placement:
                 changes["placement", cluster.placement] = None
         elif cluster.status == "PENDING_SETUP":
             changes |= self._peer(cluster)
         elif not cluster.placement:
             clusters, slots = with_peers(cluster)
             self.check_room(tuple(slots))
-            changes = self._place(list(map(self._with_key_of_source, clusters)), slots)
+            if cluster.backup is not None:
+                self._check_residency(
+                    [each.region for each in (*cluster.backup.sources, *clusters)] + [cluster.witness_region]
+                )
+            changes = self._place([clusters[0], *map(self._with_key_of_source, clusters[1:])], slots)
         else:
             for peer in filter(None, map(self.get, cluster.peers)):
                 if peer.owner_verifier != cluster.owner_verifier:
                     changes["cluster", peer.identifier] = replace(peer, owner_verifier=cluster.owner_verifier)
         await self._control.commit(changes)
 
+    def _gets_last_backup(self, cluster: Cluster) -> bool:
+        if not cluster.takes_clients or not self._links.has_quorum(self._state.placements[cluster.placement]):
+            return False
+        return any(
+            self._state.hosts[node.host].backup_target for node in self._state.placements[cluster.placement].nodes
+        )
+
     def _with_key_of_source(self, cluster: Cluster) -> Cluster:
         """Give a new peer of a copy the KMS key that the source has in the same region."""
         peers = self._state.clusters[cluster.source.identifier].peers if cluster.source else ()
-        for peer in filter(None, map(self.get, peers)):
+        for peer in cluster.backup.sources if cluster.backup else filter(None, map(self.get, peers)):
             if peer.region == cluster.region and peer.kms_key:
                 return replace(cluster, kms_key=peer.kms_key, is_customer_key=peer.is_customer_key)
         return cluster
@@ -215,7 +230,11 @@ class Registry:
             )
         for region in set(regions) - self.regions:
             raise invalid(f"the fleet has no host in {region}: choose from {', '.join(sorted(self.regions))}")
-        for host in self._state.hosts.values():
+        self._check_residency(regions)
+
+    def _check_residency(self, regions: list[str]) -> None:
+        regions = list(dict.fromkeys(filter(None, regions)))
+        for host in self._state.hosts.values() if len(regions) > 1 else ():
             if host.region in regions and host.region_sets and not any(map(set(regions).issubset, host.region_sets)):
                 allowed = "; ".join(map(", ".join, host.region_sets))
                 raise invalid(f"the regions {', '.join(regions)} may not be combined: region_sets allows {allowed}")
@@ -223,7 +242,7 @@ class Registry:
     def _place(self, group: list[Cluster], slots: list[Slot]) -> Changes:
         first, capacity = group[0], Capacity.of(self._state, self._links)
         placement = replace(new_placement(slots, self._settings), release=self._state.hosts[self._links.name].release)
-        founders = self._choose(placement, capacity)
+        founders = self._choose(placement, capacity)[: 1 if first.backup else None]
         if first.source is not None:  # the copy is made from a member's files, and the repair loop replicates it
             source = self._state.clusters[first.source.identifier]
             origin = self._state.placements[source.placement]
@@ -239,7 +258,7 @@ class Registry:
                 )
         for host, slot in zip(founders, slots, strict=False):
             placement = with_node(placement, host, slot, is_founder=True)
-        status = "ACTIVE" if first.source is None else "CREATING"
+        status = "ACTIVE" if first.source is None and first.backup is None else "CREATING"
         changes: Changes = {
             ("cluster", each.identifier): replace(each, status=status, placement=placement.key) for each in group
         }

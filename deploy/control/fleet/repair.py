@@ -21,7 +21,7 @@ from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.nodes import RETIRE
-from deploy.control.fleet.placement import Capacity, plan, with_voter
+from deploy.control.fleet.placement import Capacity, emptied, plan, with_voter
 from deploy.control.fleet.state import Changes, Node, Placement
 from deploy.control.fleet.tasks import Tasks, log_failure
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, Failure
@@ -75,7 +75,7 @@ class Repair:
         self._period: object = None
         self._wake_counts: Counter[str] = Counter()
         self._failing_since: dict[tuple[str, str], float] = {}  # by host and placement
-        self._broken: set[tuple[str, str]] = set()  # those that have failed for `host_lost_seconds`
+        self._broken: set[tuple[str, str]] = set()  # those that are damaged, or have failed for `host_lost_seconds`
         tasks.repeat("check the fleet's clusters", self._check, CHECK_SECONDS)
 
     def steward(self, placement: Placement) -> Node | None:
@@ -94,7 +94,14 @@ class Repair:
         for cluster in state.clusters.values() if gone else ():
             # With fewer than three members, any host may be needed for a quorum. No client has used the files.
             placement = state.placements[cluster.placement] if cluster.status in ("CREATING", "FAILED") else None
+            if cluster.awaits_backup:  # without a steward, no host would finish the deletion
+                nodes = state.placements[cluster.placement].nodes
+                if gone.issuperset(node.host for node in nodes if node.slot.role == "full" and node.state == "member"):
+                    changes["cluster", cluster.identifier] = changes["placement", cluster.placement] = None
             if placement is not None and any(node.host in gone for node in placement.nodes):
+                if cluster.is_returning:
+                    changes["placement", placement.key] = emptied(placement)
+                    continue
                 failure = cluster.failure or Failure("INTERNAL_ERROR", "a host that was making the copy has been lost")
                 changes["cluster", cluster.identifier] = replace(cluster, status="FAILED", failure=failure)
                 changes["placement", placement.key] = replace(placement, nodes=(), extras=())
@@ -112,6 +119,7 @@ class Repair:
         failing = [(name, key) for name, each in present.items() for key in each.failing - each.locked]
         self._failing_since = {each: now if self.is_paused else self._failing_since.get(each, now) for each in failing}
         self._broken = {each for each, since in self._failing_since.items() if now - since > self._lost_seconds}
+        self._broken.update((name, key) for name, key in failing if key in present[name].damaged)
 
     async def _check(self) -> None:
         now, links = time.monotonic(), self._links
@@ -191,24 +199,22 @@ class Repair:
         takes_over = self.steward(placement) is not None and supervisor.has_jobs(node.identifier)
         return node if not count and (takes_over or node.identifier in supervisor.failing) else None
 
-    def _unfit(self, placement: Placement) -> Node | None:
-        """Return a node that can never run again, if a majority of the voters can."""
-        links, voters = self._links, placement.voters
-        for node in placement.nodes:
-            if links.is_up(node.host) and (placement.key, node.number) in links.present[node.host].unfit:
-                return node if 2 * sum(links.can_run(each.host, placement) for each in voters) > len(voters) else None
-        return None
-
     def _planned(self, placement: Placement, capacity: Capacity) -> Placement:
-        if (unfit := self._unfit(placement)) is not None:
+        links, key, voters = self._links, placement.key, placement.voters
+        up = [node for node in placement.nodes if links.is_up(node.host)]
+        useless = [node for node in up if (key, node.number) in links.present[node.host].unfit]
+        broken = [node for node in placement.nodes if (node.host, key) in self._broken]
+        if len(broken) == 1:  # if several members fail, the cause is probably not in their files
+            planned = plan(placement, Capacity.of(self._state, links, [*self.lost, broken[0].host]))
+            if all(node.state == "member" for node in planned.nodes) and broken[0].host in capacity.open:
+                useless += broken  # no other host can take it
+        else:
+            planned = plan(placement, capacity)
+        if useless and 2 * sum(links.can_run(each.host, placement) for each in voters) > len(voters):
             # It counts for nothing, so it can leave first. Its own host can then take its successor.
-            nodes = [replace(node, state="leaving") if node == unfit else node for node in placement.nodes]
+            nodes = [replace(node, state="leaving") if node == useless[0] else node for node in placement.nodes]
             return replace(placement, nodes=tuple(nodes))
-        broken = [node.host for node in placement.nodes if (node.host, placement.key) in self._broken]
-        # If several members fail, the cause is probably not in their files.
-        return plan(
-            placement, Capacity.of(self._state, self._links, [*self.lost, *broken]) if len(broken) == 1 else capacity
-        )
+        return planned
 
     async def _work(self, key: str, record: Cluster) -> None:
         try:
@@ -279,7 +285,10 @@ class Repair:
         is_complete = len(placement.voters) >= len(placement.slots)
         return {
             ("cluster", each.identifier): replace(
-                each, status=local.status, failure=local.failure, recoverable_since=local.recoverable_since
+                each,
+                status="PENDING_DELETE" if each.backup and each.backup.is_pending else local.status,
+                failure=local.failure,
+                recoverable_since=local.recoverable_since,
             )
             for each in filter(None, [self._state.clusters.get(slot.cluster) for slot in placement.slots])
             if each.status == "CREATING" and (is_complete or local.status == "FAILED")

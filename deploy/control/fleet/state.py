@@ -59,6 +59,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     is_draining: bool = False
     client_host: str = ""
     pg_port: int = 0
+    backup_target: str = ""
 
 
 class Slot(msgspec.Struct, frozen=True):
@@ -98,7 +99,7 @@ class Placement(msgspec.Struct, frozen=True):
     """Where one journal runs. The clusters of a multi-region cluster share a journal.
 
     Attributes:
-        journal: Its name among its nodes.
+        journal: Its name among its nodes and in the backup target. After a restore it is KEY-SUFFIX.
         release: The latest release that all its members have run.
         extras: Its gateways and storage nodes. `nodes` has only the members.
         last_extra: The number of the latest of those. It is above those of all members, and is never used again.

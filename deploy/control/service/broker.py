@@ -66,7 +66,7 @@ class _Broker(socketserver.ThreadingUnixStreamServer):
         self.store = store
         self.isolation = isolation
         self.keys = AccessKeys(settings.access_keys_file)
-        self.open_target = functools.lru_cache(maxsize=1)(open_target)
+        self.open_target = functools.lru_cache(maxsize=16)(open_target)
         self.lock = threading.Lock()  # for `keys` and the counts
         self._counts: Counter[int | None] = Counter()
 
@@ -134,7 +134,8 @@ class _Call:
     def use_kms(self, uri: str, data: bytes, wraps: bool) -> bytes:
         cluster = self._cluster
         source = self._broker.store.get(cluster.source.identifier) if cluster.source is not None else None
-        if uri not in [each.kms_key for each in (cluster, source) if each and each.owner == cluster.owner]:
+        saved = cluster.backup.sources if cluster.backup is not None else ()
+        if uri not in [each.kms_key for each in (cluster, source, *saved) if each and each.owner == cluster.owner]:
             raise PermissionError("it is not the key that the cluster was created with")
         try:
             return kms.provider_of(uri).call(uri, data, wraps)

@@ -56,7 +56,9 @@ from deploy.control.service.peers import HostedNetwork, wait_for_members, wait_f
 from deploy.control.service.stream_agent import StreamAgent
 from deploy.control.service.streams import Grant, StreamOrders
 from deploy.control.service.wake_file import (
+    DAMAGED_NAME,
     DIFFERS_NAME,
+    ERASURE_NAME,
     LOST_NAME,
     POSITION_NAME,
     HistoryNote,
@@ -67,6 +69,7 @@ from deploy.control.service.wake_file import (
     write_position,
     write_wake_time,
 )
+from deploy.server.data.erasure import requested_us
 from deploy.server.data_directory import lock, wait_until_free
 from deploy.server.keys.fscrypt import remove_key
 from deploy.server.keys.kms import KeyInaccessible
@@ -75,11 +78,12 @@ from deploy.server.node.process import prepare_process, tune_garbage_collection,
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
-from journal.errors import BorealError, DirectoryLost, HistoryDiffers, MemberRemoved
+from journal.errors import BorealError, CorruptData, DirectoryLost, HistoryDiffers, MemberRemoved
 from journal.feeds.base_transfer import BaseReceived
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
 from journal.system import private_bytes
+from storage.encoding.versions import DamagedView
 
 logger = logging.getLogger(__name__)
 
@@ -172,11 +176,15 @@ def _note_history(node: Node) -> None:
 
 @contextlib.contextmanager
 def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
-    """If the other members reject this one for good, leave the notes by which the fleet decides on its files."""
+    """If this member is damaged or rejected for good, leave the notes by which the fleet decides on its files."""
     try:
         yield
     except HistoryDiffers:
         write_note(directory, DIFFERS_NAME, "")
+        raise
+    except CorruptData as error:
+        if not isinstance(error, DamagedView):  # the next start rebuilds that
+            write_note(directory, DAMAGED_NAME, "")
         raise
     except (DirectoryLost, MemberRemoved) as error:
         if isinstance(error, DirectoryLost):
@@ -205,7 +213,7 @@ class _ClusterProcess:
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
-        self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = 0
+        self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = self._erased_us = 0
         self._login_at = time.monotonic()
         self._leader_name: str | None = None
         self._asked: Sleep | None = None
@@ -243,6 +251,7 @@ class _ClusterProcess:
                 node.reload()
             sleep_at = self._sleep_at()
             self._finish_transition()
+            self._note_erasure()
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
             if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
@@ -285,6 +294,13 @@ class _ClusterProcess:
     def _note_jobs(self) -> None:
         if self._has_peers:
             write_jobs(Path(self._node.config.node.data_directory).parent, has_jobs=self._has_jobs)
+
+    def _note_erasure(self) -> None:
+        view = self._node.view
+        if view is not None and (erased_us := requested_us(view)) != self._erased_us:
+            with contextlib.suppress(OSError):  # the next call tries again, and the erasure may free the disk
+                write_note(Path(self._node.config.node.data_directory).parent, ERASURE_NAME, str(erased_us))
+                self._erased_us = erased_us
 
     def _take_demand(self) -> None:
         if self._demand in ("starting", "active"):

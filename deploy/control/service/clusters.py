@@ -128,6 +128,21 @@ class Source(msgspec.Struct, frozen=True):
     timestamp_us: int | None
 
 
+class BackupSource(msgspec.Struct, frozen=True):
+    """The backup that a cluster is restored from. An empty address means that it starts without data.
+
+    Attributes:
+        sources: The clusters that were backed up. The KMS key of any of them may protect the backup.
+        point_arn: The recovery point of a restore job, or "" if the cluster returns with its fleet.
+        is_pending: It was PENDING_DELETE when its fleet was lost.
+    """
+
+    address: str
+    sources: tuple[Cluster, ...]
+    point_arn: str = ""
+    is_pending: bool = False
+
+
 class Failure(msgspec.Struct, frozen=True):
     """Why a copy is FAILED: one of DSQL's reason codes, and a sentence."""
 
@@ -136,7 +151,12 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class CopyOrder(msgspec.Struct, frozen=True):
-    """The input of `deploy.control.service.copy_process`. The last three fields are settings of the new cluster."""
+    """The input of `deploy.control.service.copy_process`.
+
+    Attributes:
+        data_directory, journal_segment_bytes, kms_key: Settings of the new cluster.
+        backup, secret_key: The address of a backup to restore in place of the source, and the text of a key for it.
+    """
 
     source_directory: str
     timestamp_us: int | None
@@ -144,6 +164,8 @@ class CopyOrder(msgspec.Struct, frozen=True):
     data_directory: str
     journal_segment_bytes: int
     kms_key: str = ""
+    backup: str = ""
+    secret_key: str = ""
 
 
 class Receipt(msgspec.Struct, frozen=True):
@@ -162,6 +184,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         recoverable_since: No earlier time can be copied, however long the recovery period is now.
         policy, policy_version: The policy document or "", and the number of documents that the cluster has had.
         kms_key, is_customer_key: The key that encrypts the cluster or "", and whether a caller has named it.
+        awaits_backup: It is DELETING, and runs without new clients until its last backup has been taken.
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
         region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
@@ -186,6 +209,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     kms_key: str = ""
     is_customer_key: bool = False
     source: Source | None = None
+    backup: BackupSource | None = None
+    awaits_backup: bool = False
     failure: Failure | None = None
     creation: Receipt | None = None
     receipts: tuple[Receipt, ...] = ()
@@ -221,6 +246,11 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     def takes_clients(self) -> bool:
         """Check whether the cluster may be woken."""
         return self.status in ("ACTIVE", "PENDING_DELETE")
+
+    @property
+    def is_returning(self) -> bool:
+        """Check whether it is being restored with its fleet. That is tried again after any failure."""
+        return self.status == "CREATING" and self.backup is not None and not self.backup.point_arn
 
     @property
     def journal_retention_hours(self) -> float:

@@ -1,4 +1,4 @@
-"""Branches a running cluster, or copies it as of a past time by a backup into a scratch directory and a restore.
+"""Restores a backup, branches a running cluster, or copies it as of a past time through a backup in a scratch folder.
 
 This module runs as a process of its own, because replaying a journal would stall the event loop that routes
 connections. It reads a `CopyOrder` from standard input, and prints a `Failure` if the copy fails. It exits with
@@ -21,10 +21,10 @@ from deploy.control.service.clusters import CopyOrder, Failure
 from deploy.server.admin.api import ControlError, await_commits, borrow_checkpoint, fetch_position, read_control_file
 from deploy.server.backup.branch import create_branch
 from deploy.server.backup.create import BackupWriter
-from deploy.server.backup.encryption import EncryptingTarget
+from deploy.server.backup.encryption import EncryptingTarget, parse_identities
 from deploy.server.backup.planning import RestorePoint
 from deploy.server.backup.restore import restore, restore_base_only
-from deploy.server.backup.target import BeforeFirstEvent, DirectoryTarget, Unreachable
+from deploy.server.backup.target import BeforeFirstEvent, DirectoryTarget, Unreachable, open_target
 from deploy.server.config import Config
 from deploy.server.confinement import enter_from_environment
 from deploy.server.data.branches import BranchError, update_branches
@@ -46,6 +46,11 @@ def copy(order: CopyOrder) -> None:
     config = Config.of(
         data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes, kms_key=order.kms_key
     )
+    if order.backup:
+        identities = parse_identities(order.secret_key, "restore.key") if order.secret_key else []
+        saved = EncryptingTarget(open_target(order.backup), (), identities).with_kms_keys()
+        restore(saved, config, RestorePoint(), is_recent=False, progress=lambda *_: None)
+        return
     unlock_for_command(source)
     control = read_control_file(source)
     if order.timestamp_us is None:
@@ -91,7 +96,7 @@ def main() -> None:
     tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
     try:
         copy(order)
-        if (data := Path(order.data_directory)).exists() and any(data.iterdir()):
+        if (data := Path(order.data_directory)).exists() and not order.backup and any(data.iterdir()):
             update_branches(Path(order.source_directory), data)
         if read_wrapped_key(data):
             remove_key(data)  # the copy sleeps until its first client

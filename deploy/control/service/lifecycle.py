@@ -1,4 +1,4 @@
-"""The work that follows an API call in the background: copying, deleting, and changing retention.
+"""The work that follows an API call in the background: copying, restoring, deleting, and changing retention.
 
     CREATING ──copy──▶ ACTIVE or FAILED          DELETING ──stop the process, remove the files──▶ gone
 
@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, Failure, Source
 from deploy.control.service.isolation import command_environment, read_end
+from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.stream_host import StreamHost
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.admin.api import ControlError, RetentionOrder, send_admin_request
@@ -34,14 +35,18 @@ logger = logging.getLogger(__name__)
 COPIES_MAX = 2
 """How many copies of a past time are made at a time, and how many branches. The others wait in status CREATING."""
 RETRY_SECONDS = 10.0
+RESTORE_PAUSE_SECONDS = 60.0
 SCRATCH_NAME = "scratch"
 
 
 class Lifecycle:
     """Runs at most one background task for each cluster."""
 
-    def __init__(self, store: ClusterStore, supervisor: Supervisor, streams: StreamHost) -> None:
+    def __init__(
+        self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor, streams: StreamHost
+    ) -> None:
         self.streams = streams
+        self._restore_key_file = settings.restore_key_file
         self._store = store
         self._supervisor = supervisor
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -51,7 +56,9 @@ class Lifecycle:
     def follow(self, old: Cluster | None, new: Cluster) -> None:
         """Start the work that a saved change calls for. `old` is None for a record that is new or was just loaded."""
         self.streams.follow(old, new)
-        if old is None or old.status != new.status:
+        if new.awaits_backup:
+            return
+        if old is None or old.status != new.status or old.awaits_backup:
             step = {"CREATING": self._copy, "DELETING": self._delete}.get(new.status)
         else:
             step = self._set_retention if new.status == "ACTIVE" and old.recovery_days != new.recovery_days else None
@@ -105,13 +112,15 @@ class Lifecycle:
     async def _copy(self, identifier: str) -> None:
         cluster, directory = self._store.get(identifier), self._store.directory(identifier)
         assert cluster is not None
-        assert cluster.source is not None
-        is_branch = cluster.source.timestamp_us is None
+        source = cluster.source if cluster.backup is None else None
+        is_branch = source is not None and source.timestamp_us is None
+        if cluster.failure is not None:  # a KMS key may stay away for months
+            await asyncio.sleep(RESTORE_PAUSE_SECONDS)
         async with self._branching if is_branch else self._copying:
             await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
             try:
                 await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
-                failure = await self._run_copy_process(cluster, cluster.source)
+                failure = await self._run_copy_process(cluster, source)
             except (BorealError, OSError) as error:
                 if isinstance(error, ControlError) or (isinstance(error, SqlError) and error.sqlstate != "08004"):
                     raise  # the source exists but is not running now, so try again later
@@ -123,27 +132,34 @@ class Lifecycle:
         async with self._store.lock(identifier):
             cluster = self._store.get(identifier)
             if cluster is not None and cluster.status == "CREATING":
-                if is_branch:  # its journal begins after the API call
+                if failure is not None and cluster.is_returning:
+                    await self._store.save(replace(cluster, failure=failure))
+                    raise ControlError("it has not been restored")
+                if is_branch or source is None:  # its journal may begin after the API call
                     cluster = replace(cluster, recoverable_since=round(time.time(), 3))
                 await self._store.save(replace(cluster, status="FAILED" if failure else "ACTIVE", failure=failure))
 
-    async def _run_copy_process(self, cluster: Cluster, source: Source) -> Failure | None:
-        config = self._store.node_config(cluster)
+    async def _run_copy_process(self, cluster: Cluster, source: Source | None) -> Failure | None:
+        config, address = self._store.node_config(cluster), cluster.backup.address if cluster.backup else ""
+        if source is None and not address:
+            return None
         order = CopyOrder(
-            str(self._store.directory(source.identifier) / DATA_NAME),
-            source.timestamp_us,
+            str(self._store.directory(source.identifier) / DATA_NAME) if source else "",
+            source.timestamp_us if source else None,
             str(self._store.directory(cluster.identifier) / SCRATCH_NAME),
             config.node.data_directory,
             config.segments.journal_segment_bytes,
             config.encryption.kms_key,
+            address,
+            self._restore_key_file.read_text() if cluster.is_returning and self._restore_key_file.exists() else "",
         )
         isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
         if isolation is not None:
             os.chown(order.scratch_directory, isolation.user_id(cluster.owner), -1)
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.
         async with (
-            self._supervisor.awake(source.identifier),
-            command_environment(isolation, directory, cluster.owner) as environment,
+            self._supervisor.awake(source.identifier) if source else contextlib.nullcontext(),
+            command_environment(isolation, directory, cluster.owner, address) as environment,
         ):
             process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "deploy.control.service.copy_process"),

@@ -1,7 +1,8 @@
-"""Backs up the clusters on a schedule, and verifies those that sleep.
+"""Runs a host's `backups`, and verifies its members on a schedule, one at a time.
 
-Both run the usual commands, one at a time and at low priority. A cluster without a commit since its last backup is
-not woken. A verification locks the data directory, so it is ended as soon as the cluster is needed.
+A full verification locks the data directory, so it is ended as soon as the cluster is needed. A member that has not
+slept for two periods has only its checksums read, while it runs. Only wrong files count as damage: a check that cannot
+finish, or rows that violate a constraint, may be a tenant's doing.
 """
 
 from __future__ import annotations
@@ -10,202 +11,134 @@ import asyncio
 import contextlib
 import logging
 import os
-import sys
 import time
-from collections.abc import Awaitable, Callable
-from pathlib import Path
 
-import msgspec
-
+from deploy.control.service.background_commands import (
+    CHECK_SECONDS_MAX,
+    CommandFailed,
+    Outcome,
+    data_option,
+    read_outcome,
+    run_command,
+    write_outcome,
+)
+from deploy.control.service.backups import Backup, Backups, BackupScope
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
-from deploy.control.service.isolation import command_environment, read_end
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
-from deploy.control.service.wake_file import read_position
+from deploy.control.service.wake_file import DAMAGED_NAME, read_position, write_note
 from deploy.server.keys.fscrypt import remove_key
-from journal.durable_files import replace_file
+from journal.errors import BorealError
 
 logger = logging.getLogger(__name__)
 
-FOLDER_NAME = "maintenance"
-"""The results are in a folder of their own, because a change of the cluster's directory would end the status IDLE."""
-CHECK_SECONDS_MAX = 600.0
-COMMAND_SECONDS_MAX = 12 * 3600.0
 RETRY_SECONDS = 3600
-STOP_SECONDS_MAX = 2.0
-MESSAGE_LENGTH_MAX = 1000
+_KIND = "verification"
 _POLL_SECONDS = 0.05
 
 
-class Outcome(msgspec.Struct, frozen=True):
-    """The latest backup or verification of a node.
-
-    Attributes:
-        at: The Unix time at which it ended.
-        error: Empty after a success.
-        content: For a backup of a sleeping cluster, the target and the journal position.
-    """
-
-    at: float = 0.0
-    error: str = ""
-    content: str = ""
-
-
-class Backup(msgspec.Struct, order=True, rename="camel"):
-    """What a tenant may know about the latest backup of its cluster. `at` is a Unix time."""
-
-    at: float
-    has_failed: bool
-
-
 class Maintenance:
-    """The schedule of one host.
-
-    Attributes:
-        is_in_charge: Whether this host backs up a cluster. In a fleet, only one of its members' hosts does.
-        backups: The latest backup of each cluster that this host is in charge of, by the ID of its first peer.
-    """
+    """The schedule of one host."""
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor) -> None:
-        self.is_in_charge: Callable[[Cluster], bool] = lambda _: True
-        self.backups: dict[str, Backup] = {}
         self._settings = settings
         self._store = store
         self._supervisor = supervisor
-        self._errors: dict[str, dict[str, str]] = {"backup": {}, "verification": {}}
+        self._backups: Backups | None = None
+        self._errors: dict[str, str] = {}
+        self._suspects = {each.identifier for each in store.all()}
+
+    @property
+    def backups(self) -> dict[str, Backup]:
+        """Return the latest backup of each cluster that this host is in charge of, by the ID of its first peer."""
+        return self._backups.latest if self._backups is not None else {}
 
     @property
     def warnings(self) -> list[str]:
         """Return one sentence for each kind of work that has failed."""
+        failed = [each for each in self._errors if read_outcome(self._store.directory(each), _KIND).error]
+        self._errors = {each: self._errors[each] for each in failed}  # the others have been rebuilt or deleted
         return [
             f"the {kind} of {len(errors)} cluster(s) has failed, such as {min(errors)}: {errors[min(errors)]}"
-            for kind, errors in self._errors.items()
+            for kind, errors in (("backup", self._backups.errors if self._backups else {}), (_KIND, self._errors))
             if errors
         ]
 
     @property
     def damaged(self) -> set[str]:
-        """Return the identifiers of the nodes whose latest verification has found a fault."""
-        return set(self._errors["verification"])
+        """Return the identifiers of the members in whose files a verification or the node itself has found damage."""
+        suspects = self._suspects | self._supervisor.failing
+        self._suspects = {each for each in suspects if (self._store.directory(each) / DAMAGED_NAME).exists()}
+        return self._suspects
 
-    async def run(self) -> None:
+    async def run(self, scope: BackupScope) -> None:
         """Work until the task is canceled."""
-        settings = self._settings
-        await asyncio.gather(
-            self._repeat("backup", settings.backup_seconds if settings.backup_target else 0, self._back_up),
-            self._repeat("verification", settings.verify_seconds, self._verify),
-            asyncio.Event().wait(),
-        )
+        self._backups = Backups(self._settings, self._store, self._supervisor, scope)
+        await asyncio.gather(self._backups.run(), self._verify_all(), asyncio.Event().wait())
 
-    async def _repeat(self, kind: str, seconds: float, work: Callable[[Cluster, Outcome], Awaitable[Outcome]]) -> None:
-        while seconds:
-            errors, backups = {}, {}
+    async def _verify_all(self) -> None:
+        while seconds := self._settings.verify_seconds:
             for identifier in [each.identifier for each in self._store.all()]:
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
-                if (cluster := self._store.get(identifier)) is None or not cluster.takes_clients:
-                    continue
-                if not self._data(cluster).exists() or (kind == "backup" and not self.is_in_charge(cluster)):
+                cluster, directory = self._store.get(identifier), self._store.directory(identifier)
+                if cluster is None or not cluster.takes_clients or not (directory / DATA_NAME).exists():
                     continue
                 if cluster.membership is not None and not cluster.membership.is_member:
                     continue
-                file = self._store.directory(identifier) / FOLDER_NAME / f"{kind}.json"
-                last = outcome = _read(file)
+                last = outcome = read_outcome(directory, _KIND)
                 try:
-                    if (outcome := await work(cluster, last)) != last:
-                        file.parent.mkdir(exist_ok=True)
-                        await asyncio.to_thread(replace_file, file, msgspec.json.encode(outcome))
-                except OSError as error:
-                    outcome = Outcome(time.time(), outcome.error or str(error))
-                if kind == "backup":
-                    key = cluster.placement or identifier
-                    backups[key] = self.backups[key] = Backup(outcome.at, bool(outcome.error))
-                if outcome.error and self._store.get(identifier) is not None:
-                    errors[identifier] = self._errors[kind][identifier] = outcome.error
-                    if outcome != last:
-                        logger.error("cluster %s: the %s has failed: %s", identifier, kind, outcome.error)
-            self._errors[kind] = errors
-            if kind == "backup":
-                self.backups = backups
+                    if (outcome := await self._verify(cluster, last)) != last:
+                        await write_outcome(directory, _KIND, outcome)
+                except (BorealError, OSError) as error:
+                    logger.warning("cluster %s: could not verify it: %s", identifier, error)
+                if outcome.error:
+                    self._errors[identifier] = outcome.error
             await asyncio.sleep(min(seconds / 10, CHECK_SECONDS_MAX))
 
-    def _data(self, cluster: Cluster) -> Path:
-        return self._store.directory(cluster.identifier) / DATA_NAME
-
-    async def _run(self, cluster: Cluster, *words: str, target: str = "") -> str:
-        directory = self._store.directory(cluster.identifier)
-        async with command_environment(self._store.isolation, directory, cluster.owner, target) as environment:
-            return await _run_command(environment, *words)
-
-    async def _back_up(self, cluster: Cluster, last: Outcome) -> Outcome:
-        settings, data = self._settings, self._data(cluster)
-        # A cluster that joins a fleet becomes another database, which its earlier backup would refuse.
-        folder = f"fleet/{cluster.membership.journal}" if cluster.membership is not None else cluster.identifier
-        target, position = f"{settings.backup_target.rstrip('/')}/{folder}", read_position(data.parent)
-        content = "" if position is None else f"{target} {position}"
-        if not last.error and (abs(time.time() - last.at) < settings.backup_seconds or "" != content == last.content):
-            return last
-        recipients = [f"--encrypt-to={each}" for each in settings.backup_encrypt_to]
-        error = await self._run(cluster, "backup", "take", target, f"--data={data}", *recipients, target=target)
-        if not error and settings.backup_keep_days and position != 0:
-            error = await self._run(
-                cluster, "backup", "expire", target, f"--keep={settings.backup_keep_days}", target=target
-            )
-        return Outcome(time.time(), error, content)
-
     async def _verify(self, cluster: Cluster, last: Outcome) -> Outcome:
-        identifier, data = cluster.identifier, self._data(cluster)
-
-        def is_needed() -> bool:
-            return self._supervisor.is_awake(identifier) or self._store.get(identifier) is not cluster
-
-        seconds = self._settings.verify_seconds
-        if last.error:  # the cause may pass, like a lack of space
+        identifier, directory = cluster.identifier, self._store.directory(cluster.identifier)
+        if not (since := last.at or cluster.created_at):  # the system cluster's first period begins now
+            return Outcome(time.time())
+        seconds, is_awake = self._settings.verify_seconds, self._supervisor.is_awake(identifier)
+        if (is_damaged := (directory / DAMAGED_NAME).exists()) or last.error:  # the cause may pass
             seconds = min(seconds, RETRY_SECONDS)
-        is_due = abs(time.time() - (last.at or cluster.created_at)) >= seconds
-        if not is_due or is_needed() or not read_position(data.parent):
+        can_check = not is_damaged if is_awake else read_position(directory)
+        if not can_check or abs(time.time() - since) < seconds * (2 if is_awake else 1):
             return last
-        command = asyncio.create_task(self._run(cluster, "verify", f"--data={data}"))
         try:
-            while not (is_needed() or command.done()):
-                await asyncio.wait([command], timeout=_POLL_SECONDS)
-            return last if is_needed() else Outcome(time.time(), command.result())
-        finally:
-            command.cancel()
-            await asyncio.wait([command])
-            if cluster.kms_key and not self._supervisor.is_awake(identifier):
-                remove_key(data)  # the command has unlocked the directory
+            if (output := await self._check(cluster, is_awake=is_awake)) is None:
+                return last
+        except CommandFailed as error:
+            if error.status == os.EX_TEMPFAIL:
+                return last
+            logger.error("cluster %s: the verification has failed: %s", identifier, error)
+            if error.status == os.EX_DATAERR:
+                await asyncio.to_thread(write_note, directory, DAMAGED_NAME, "")
+                self._suspects.add(identifier)
+            return Outcome(time.time(), str(error))
+        if output:
+            logger.warning("cluster %s: %s", identifier, output)
+        if is_damaged:
+            write_note(directory, DAMAGED_NAME, None)
+        return Outcome(time.time())
 
+    async def _check(self, cluster: Cluster, *, is_awake: bool) -> str | None:
+        """Run the command and return its output, or None if the member has woken or gone to sleep meanwhile."""
+        identifier, store, supervisor = cluster.identifier, self._store, self._supervisor
 
-def _read(file: Path) -> Outcome:
-    try:
-        return msgspec.json.decode(file.read_bytes(), type=Outcome)
-    except (OSError, ValueError):  # the work is simply done again
-        return Outcome()
+        def has_changed() -> bool:
+            return supervisor.is_awake(identifier) != is_awake or store.get(identifier) is not cluster
 
-
-async def _run_command(environment: dict[str, str], *words: str) -> str:
-    """Run a `boreal` command. Return "" if it succeeds, and otherwise the end of its output."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-m", "deploy.tools.cli.background", str(os.getpid()), *words),
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-        env=environment,
-        start_new_session=True,  # Ctrl-C must not be recorded as a failure
-    )
-    assert process.stdout is not None
-    try:
-        async with asyncio.timeout(COMMAND_SECONDS_MAX):
-            output = (await read_end(process.stdout)).decode(errors="replace")
-            await process.wait()
-    except TimeoutError:
-        return f"it did not finish within {COMMAND_SECONDS_MAX:g} s"
-    finally:
-        for end in (process.terminate, process.kill):
-            with contextlib.suppress(ProcessLookupError, TimeoutError):
-                end()
-                await asyncio.wait_for(process.wait(), STOP_SECONDS_MAX)
-    # `boreal data backup` only logs that a base snapshot has failed, although a restore may need it.
-    if process.returncode or " ERROR " in output:
-        return " ".join(output.split())[-MESSAGE_LENGTH_MAX:] or f"exit status {process.returncode}"
-    return ""
+        is_paused = is_awake and not supervisor.is_running(identifier)
+        words = ["check", data_option(store, cluster), *["--running"] * is_awake]
+        async with supervisor.awake(identifier) if is_paused else contextlib.nullcontext():
+            command = asyncio.create_task(run_command(store, cluster, *words))
+            try:
+                while not (has_changed() or command.done()):
+                    await asyncio.wait([command], timeout=_POLL_SECONDS)
+                return None if has_changed() else command.result()
+            finally:
+                command.cancel()
+                await asyncio.gather(command, return_exceptions=True)
+                if cluster.kms_key and not supervisor.is_awake(identifier):
+                    remove_key(store.directory(identifier) / DATA_NAME)  # the command has unlocked the directory

@@ -24,7 +24,15 @@ import msgspec
 from msgspec.structs import replace
 
 from deploy.control.service import model
-from deploy.control.service.clusters import DATA_NAME, Cluster, Receipt, Source, new_cluster, new_identifier
+from deploy.control.service.clusters import (
+    DATA_NAME,
+    BackupSource,
+    Cluster,
+    Receipt,
+    Source,
+    new_cluster,
+    new_identifier,
+)
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.model import ApiError, invalid
 from deploy.control.service.settings import ServiceSettings
@@ -71,6 +79,14 @@ class Caller(NamedTuple):
 
 def _qualified(action: str) -> str:
     return action if ":" in action else f"dsql:{action}"
+
+
+class RestoreCluster(model.CreateCluster, frozen=True, kw_only=True):
+    """Creates a cluster from a backup that the caller may read. It has no route; `backup_api` sends it."""
+
+    backup: BackupSource
+    peer_regions: tuple[str, ...]
+    witness_region: str
 
 
 class Records(Protocol):
@@ -132,7 +148,8 @@ class Operations:
             # The source's lock keeps it from being deleted before the copy's record exists.
             source = request.source.point_in_time.source_cluster_identifier if request.source else ""
             async with self._store.lock(CREATION_LOCK), self._store.lock(_identifier(source)):
-                cluster = await self.prepare(request, caller)
+                peer_count = len(request.peer_regions) if isinstance(request, RestoreCluster) else 0
+                cluster = await self.prepare(request, caller, 1 + peer_count)
                 if self._store.get(cluster.identifier) is None:
                     await self.save(None, cluster)
                     cluster = self._store.get(cluster.identifier) or cluster  # a fleet adds the placement
@@ -160,6 +177,9 @@ class Operations:
 
     async def save(self, old: Cluster | None, new: Cluster) -> None:
         """Save a record, and start the work that its change calls for."""
+        if self._lifecycle is not None and old is not None and old.takes_clients and new.status == "DELETING":
+            has_data = (self._store.directory(new.identifier) / DATA_NAME).exists()
+            new = replace(new, awaits_backup=has_data and bool(self._settings.backup_target))
         await self._store.save(new)
         if self._lifecycle is not None:
             self._lifecycle.follow(old, new)
@@ -207,6 +227,8 @@ class Operations:
         )
         if request.source is not None:
             cluster = self._with_source(cluster, request.source.point_in_time, caller, now)
+        if isinstance(request, RestoreCluster):
+            cluster = self._with_backup(cluster, request, caller)
         if (wanted := request.multi_region_properties) and wanted.multi_region_enabled is not False:
             cluster = self._with_peers(replace(cluster, status="PENDING_SETUP"), wanted, caller)
         if request.recovery_period_in_days is not None:
@@ -273,6 +295,25 @@ class Operations:
             cluster = replace(cluster, kms_key=source.kms_key, is_customer_key=source.is_customer_key)
         return replace(
             cluster, status="CREATING", source=origin, recovery_days=source.recovery_days, profile=source.profile
+        )
+
+    def _with_backup(self, cluster: Cluster, request: RestoreCluster, caller: Caller) -> Cluster:
+        if request.peer_regions or request.witness_region:
+            cluster = self._with_peers(
+                replace(cluster, status="PENDING_SETUP"),
+                model.MultiRegionProperties(witness_region=request.witness_region or None),
+                caller,
+            )
+            caller.require("AddPeerCluster", self._arn(cluster))
+        sources = sorted(request.backup.sources, key=lambda each: (not each.kms_key, not self._is_here(each)))
+        if sources[0].kms_key:
+            cluster = replace(cluster, kms_key=sources[0].kms_key, is_customer_key=sources[0].is_customer_key)
+        return replace(
+            cluster,
+            status="CREATING",
+            backup=request.backup,
+            profile=sources[0].profile,
+            peer_regions=request.peer_regions,
         )
 
     def _list(self, request: model.ListClusters, caller: Caller) -> Response:

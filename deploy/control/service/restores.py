@@ -43,6 +43,7 @@ class Request(msgspec.Struct, frozen=True):
     peer_regions: tuple[str, ...]
     witness_region: str
     profile: str = ""
+    kms_key: str = ""
 
 
 class _Reply(msgspec.Struct, frozen=True):
@@ -101,6 +102,8 @@ async def serve_restore(
     cluster = replace(
         cluster, peer_regions=request.peer_regions, witness_region=request.witness_region, profile=request.profile
     )
+    if request.kms_key not in ("", cluster.kms_key):
+        cluster = replace(cluster, kms_key=request.kms_key, is_customer_key=True)
     data = store.unfinished_directory(cluster.identifier) / DATA_NAME
     segment_bytes = settings.cluster_config().segments.journal_segment_bytes
     reply = _Reply(

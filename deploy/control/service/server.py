@@ -25,6 +25,8 @@ import msgspec
 import sdnotify
 
 from deploy.control.service.api import AwsService, Calls, serve_api
+from deploy.control.service.backup_api import backup_service
+from deploy.control.service.backups import BackupScope, SingleScope
 from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.isolation import public_environment
@@ -66,6 +68,7 @@ class Fleet(Adopter, Protocol):
 
     calls: Calls
     tables: Tables
+    backup_scope: BackupScope
     destinations: Destinations
     on_certificates: Callable[[], None]
 
@@ -156,7 +159,7 @@ async def _serve(
             logger.info("accounts are not isolated: all clusters run as this user (see the setting isolate_accounts)")
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
-        lifecycle, fleet = Lifecycle(store, supervisor, StreamHost(settings, store, supervisor)), None
+        lifecycle, fleet = Lifecycle(settings, store, supervisor, StreamHost(settings, store, supervisor)), None
         maintenance = Maintenance(settings, store, supervisor)
         if fleet_of is not None:
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
@@ -197,12 +200,13 @@ async def _serve(
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
         routes = ServiceMetrics(settings, store, supervisor).routes
-        services = _aws_services(settings, calls, tables)
+        scope = fleet.backup_scope if fleet else SingleScope(store, lifecycle, tables)
+        services = [*_aws_services(settings, calls, tables), backup_service(settings, calls, scope)]
         api = await closing.enter_async_context(
             serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes, services)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
-        tasks.append(spawn(maintenance.run()))
+        tasks.append(spawn(maintenance.run(scope)))
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from deploy.control.service.fleet_keys import FleetKeys
+from deploy.server.backup.status_file import recorded_address
 from deploy.server.certificates import LocalTls, host_names
 from deploy.server.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load, resolve_aliases
 from deploy.server.logs import LogFormat
@@ -121,10 +122,14 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             removed first.
         backup_target: Bucket URL or directory in which every cluster gets a backup. Empty means no backups.
         backup_seconds: Interval between the backups of a cluster that has new commits.
-        backup_keep_days: How far back the backups stay restorable. 0 keeps everything.
+        backup_keep_days: How far back the backups stay restorable, and how long that of a deleted cluster is kept.
+            0 keeps everything.
         backup_encrypt_to: The age or SSH public keys to which backups are encrypted.
-        verify_seconds: Interval at which `boreal data verify` checks the files of each sleeping cluster. 0 turns it
-            off.
+        backup_region: The region in which `backup_target` stores its objects, for `region_sets`. Empty means
+            `AWS_REGION` for a bucket on AWS, and otherwise that it may be that of any host with the same target.
+        restore_public_key: A public key from `boreal data backup key`. Its secret key can restore the whole fleet, also
+            after `boreal fleet rotate`. Without it, a restore needs the latest `fleet.key`.
+        verify_seconds: Interval at which the files of each cluster are verified. 0 turns it off.
         idle_status_seconds: GetCluster reports a cluster as IDLE after it has slept for this long without a change.
         fleet_host, fleet_port: Address or host name, and port, at which the other hosts of a fleet reach this one.
             They cannot be changed later. An empty `fleet_host` means that the service is not part of a fleet.
@@ -178,6 +183,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     backup_seconds: Annotated[float, Meta(ge=1, le=43_200)] = 3600.0
     backup_keep_days: Annotated[float, Meta(ge=0, le=36_500)] = 35.0
     backup_encrypt_to: tuple[str, ...] = ()
+    backup_region: str = ""
+    restore_public_key: Annotated[str, Meta(pattern=r"^(age1[a-z0-9]{58})?\Z")] = ""
     verify_seconds: Annotated[int, Meta(ge=0)] = 604_800
     idle_status_seconds: Duration = 86_400.0
     fleet_host: Annotated[str, Meta(pattern=r"^(?!0\.0\.0\.0\Z|::\Z)[A-Za-z0-9.:-]*\Z", max_length=253)] = ""
@@ -207,6 +214,16 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     def fleet_key_file(self) -> Path:
         """Return the path of the secrets that all hosts of a fleet share."""
         return self.directory / FLEET_KEY_NAME
+
+    @property
+    def restore_key_file(self) -> Path:
+        """Return the path of the secret key for `backup_encrypt_to`, which exists only during a fleet's restore."""
+        return self.directory / "restore.key"
+
+    @property
+    def backup_address(self) -> str:
+        """Return `backup_target` as records name it, or ""."""
+        return self.backup_target and recorded_address(self.backup_target).rstrip("/")
 
     def read_fleet_key(self) -> FleetKeys:
         """Return the fleet's keys. Raise ConfigError if their file is missing or damaged."""

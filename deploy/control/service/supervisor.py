@@ -259,6 +259,8 @@ class Supervisor:
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
         process = self._clusters[identifier].process if identifier in self._clusters else None
+        if (record := self._store.get(identifier)) is not None and record.awaits_backup:
+            return False
         return process is not None and process.takes_clients and process.channel.offer(message, client)
 
     @contextlib.asynccontextmanager
@@ -282,6 +284,8 @@ class Supervisor:
 
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
+        if (record := self._store.get(identifier)) is not None and record.awaits_backup:
+            raise not_active(self._settings, replace(record, status="DELETING"))
         deadline = time.monotonic() + self._settings.wake_seconds_max
         async with self.awake(identifier):
             cluster = self._clusters[identifier]
@@ -364,7 +368,7 @@ class Supervisor:
             return not_active(self._settings, None)
         if identifier in self.unfit:
             return _cannot_connect("this member of the cluster has failed", "The service's log says more.")
-        return None if record.takes_clients else not_active(self._settings, record)
+        return None if record.takes_clients or record.awaits_backup else not_active(self._settings, record)
 
     async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
         while cluster.process is None or not cluster.process.takes_clients:

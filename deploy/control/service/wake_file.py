@@ -8,6 +8,7 @@ The empty file `peers-lag` exists if a member may have lacked commits when this 
 
 A member of a replicated cluster also writes `history` when it stops or pauses, because its data may be encrypted. The
 empty files `differs` and `lost` say why it can never run again (`journal.errors.HistoryDiffers`, `DirectoryLost`).
+`damaged` says that its files are wrong, and `erasure` has the timestamp of the latest erasure that has been requested.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ JOBS_NAME: Final = "has-jobs"
 HISTORY_NAME: Final = "history"
 DIFFERS_NAME: Final = "differs"
 LOST_NAME: Final = "lost"
-Name = Literal["wake-at", "peers-lag", "position", "has-jobs", "history", "differs", "lost"]
+DAMAGED_NAME: Final = "damaged"
+ERASURE_NAME: Final = "erasure"
+Name = Literal["wake-at", "peers-lag", "position", "has-jobs", "history", "differs", "lost", "damaged", "erasure"]
 Content = Annotated[str, Meta(pattern=r"^[0-9.]{0,160}\n?\Z")]
 
 
@@ -102,6 +105,14 @@ def read_history(directory: Path) -> HistoryNote | None:
     except (OSError, OverflowError, ValueError):
         return None
     return note if max(position, lsn, term, index) < 1 << 63 else None  # it may be forged
+
+
+def read_erasure(directory: Path) -> int:
+    """Return the timestamp (µs) before which the cluster's history must be erased, or 0."""
+    try:
+        return min(int((directory / ERASURE_NAME).read_bytes()), 1 << 62)  # it may be forged
+    except (OSError, ValueError):
+        return 0
 
 
 def is_unfit(directory: Path) -> bool:

@@ -406,12 +406,12 @@ class BackupWriter:
                 return self.put_base(path)
             locate(self._directory, FIRST_KEY)  # without ranges, write nothing
             folder = f"{RANGES}/{time.time_ns():019d}"
-            system = Part(*SYSTEM_KEYS, self._put_files(path, _read_through(path, SYSTEM_KEYS), folder))
+            system = Part(*SYSTEM_KEYS, self._put_files(path, read_through(path, SYSTEM_KEYS), folder))
         return self._put_ranges(folder, [system], between)
 
     def put_base(self, path: Path) -> Base:
         """Copy the closed storage view at `path` to the target as a base snapshot. Raise CorruptData or BackupError."""
-        base = self._put_files(path, _read_through(path, ALL_KEYS))
+        base = self._put_files(path, read_through(path, ALL_KEYS))
         self._listing.bases.append(base)
         return base
 
@@ -454,7 +454,7 @@ class BackupWriter:
         return Base(position, commit_ts, folder, manifest, sum([file.byte_count for file in files]))
 
 
-def _read_through(path: Path, bounds: Bounds) -> Frontier:
+def read_through(path: Path, bounds: Bounds) -> Frontier:
     """Read a closed storage view of these keys once, so that corruption is not backed up. Return its frontier."""
     with closing(StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)) as view:
         for _ in contents(view):

@@ -77,16 +77,23 @@ def read_identities(file: Path | None) -> list[Any]:
     """
     if file is None:
         return []
+    try:
+        return parse_identities(file.read_text(errors="replace"), str(file))
+    except OSError as error:
+        raise BackupError(f"{file} does not contain an age or SSH secret key: {error}") from error
+
+
+def parse_identities(content: str, name: str) -> list[Any]:
+    """Return the secret keys in the text of the file `name`. Raise BackupError if it is invalid."""
     age = _age()
     try:
-        content = file.read_text()
         if "PRIVATE KEY" in content:
             return [age.ssh.Identity.from_buffer(content.encode())]
         lines = [line.strip() for line in content.splitlines()]
         return [age.x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
-    except (OSError, ValueError, age.IdentityError) as error:
-        reason = f": {error}" if isinstance(error, OSError) else "; name the file that `boreal data backup key` wrote"
-        raise BackupError(f"{file} does not contain an age or SSH secret key{reason}") from error
+    except (ValueError, age.IdentityError) as error:
+        advice = "name the file that `boreal data backup key` wrote"
+        raise BackupError(f"{name} does not contain an age or SSH secret key; {advice}") from error
 
 
 class _ChunkReader:

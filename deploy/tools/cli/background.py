@@ -12,6 +12,11 @@ if __name__ == "__main__":
     enter_from_environment()
     exit_with_parent(int(sys.argv.pop(1)))
     os.nice(10)
-    from deploy.tools.cli.main import main
+    if sys.argv[1] == "check":
+        from deploy.tools.cli.scheduled_check import check
 
-    main()
+        check(sys.argv[2:])
+    else:
+        from deploy.tools.cli.main import main
+
+        main()

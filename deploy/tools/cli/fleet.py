@@ -105,7 +105,7 @@ def rotate(data: Path | None, finish: bool, yes: bool) -> None:
         )
     ask(host, ROTATE, finish)
     if not finish:
-        click.echo(f"save a copy of {host / 'fleet.key'} now: earlier copies do not restore later backups")
+        click.echo(f"unless restore_public_key is set, save a copy of {host / 'fleet.key'} now: a restore needs it")
     deadline = time.monotonic() + ROTATION_SECONDS_MAX
     while (answer := ask(host, ROTATION_STAGE, True))[0] in ("starting", "finishing"):
         if time.monotonic() > deadline:
@@ -205,6 +205,28 @@ def drain(host: str, data: Path | None, cancel: bool) -> None:
 
     ask(_running_host(data), DRAIN, (host, not cancel))
     click.echo(f"{host} takes nodes again" if cancel else f"draining {host}; `boreal status` shows the progress")
+
+
+def restore_host(target: str, key: str, config_file: Path | None, *, keys_only: bool) -> None:
+    """Carry out `boreal fleet restore` on this host, given the text of the saved key."""
+    from deploy.control.fleet import restoration
+    from deploy.control.fleet.state_backup import read_saved_state
+    from deploy.control.service.server import prepare_directory
+
+    settings = _settings(config_file)
+    if settings.fleet_key_file.exists() and not keys_only:
+        raise CommandError(
+            f"{settings.fleet_key_file} exists, so this host already belongs to a fleet",
+            "If it has been restored, start it with `boreal serve`. Otherwise move its directory away.",
+        )
+    saved = read_saved_state(target, key)
+    prepare_directory(settings)
+    restoration.install_keys(settings, saved, key)
+    if not keys_only:
+        _run_stopped(partial(restoration.restore, address=target, saved=saved, say=click.echo), settings)
+        click.echo("start this host with `boreal serve`, and run `boreal fleet token` for each other host", err=True)
+        if saved.key_files or settings.backup_encrypt_to:
+            click.echo("on each other host, first run this command with --keys-only", err=True)
 
 
 def _running_host(data: Path | None) -> Path:

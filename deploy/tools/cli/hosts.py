@@ -5,12 +5,12 @@ from __future__ import annotations
 import tempfile
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
 
 import click
 
 from deploy.tools.cli.errors import CommandError
-from deploy.tools.cli.fleet import exit_with_status
+from deploy.tools.cli.fleet import exit_with_status, restore_host
 from deploy.tools.cli.options import file_option, json_option, option
 from journal.system import require_linux
 
@@ -110,8 +110,47 @@ def hosts_upgrade(inventory: Path, package: Path | None, yes: bool) -> None:
     _run_rollout(inventory, package, yes, upgrade=True)
 
 
-def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: bool) -> None:
+@hosts.command("restore")
+@click.argument("target")
+@click.option(
+    "--key",
+    type=click.File(errors="replace"),
+    required=True,
+    metavar="FILE",
+    help="The secret key for restore_public_key or backup_encrypt_to, or the latest fleet.key.",
+)
+@file_option("--inventory", help="Install and restore all hosts of this inventory over SSH.")
+@file_option("--config", "config_file", help="Without --inventory: the configuration of `boreal serve` on this host.")
+@click.option("--keys-only", is_flag=True, help="On a further host: write only the keys that the clusters need.")
+@_package
+@_yes
+def hosts_restore(
+    target: str,
+    key: TextIO,
+    inventory: Path | None,
+    config_file: Path | None,
+    keys_only: bool,
+    package: Path | None,
+    yes: bool,
+) -> None:
+    """Bring back a lost fleet on empty hosts, from the backup_target that it had.
+
+    Clusters keep their IDs, URLs, accounts, policies and encryption, and access keys stay valid. Without --inventory,
+    this takes the place of `boreal fleet init`. If it is interrupted, run it again.
+    """
+    if (config_file or keys_only) if inventory else package:
+        raise click.UsageError("use either --inventory and --package, or --config and --keys-only")
+    if inventory is None:
+        restore_host(target, key.read(), config_file, keys_only=keys_only)
+    else:
+        _run_rollout(inventory, package, yes, upgrade=False, backup=(target, key.read()))
+
+
+def _run_rollout(
+    inventory: Path, package: Path | None, yes: bool, *, upgrade: bool, backup: tuple[str, str] | None = None
+) -> None:
     rollout = _connect(inventory, package)
+    rollout.backup = backup
     if _plan(rollout, upgrade=upgrade) and not yes:
         click.confirm("Continue?", abort=True)
     rollout.apply()

@@ -405,7 +405,7 @@ for _command in (
     stream,
 ):
     main.add_command(_command)
-for _name in ("check", "deploy", "logs", "package", "upgrade"):
+for _name in ("check", "deploy", "logs", "package", "restore", "upgrade"):
     fleet.add_command(hosts.commands[_name])
 for _command in (hosts, *(each for group in _GROUPS for each in group.commands.values())):
     _add_alias(main, _command)

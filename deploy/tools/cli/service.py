@@ -189,6 +189,7 @@ def create_cluster(
 @click.option("--peer-region", "peers", multiple=True, metavar="NAME", help="Create a peer there; may be repeated.")
 @click.option("--witness-region", default="", metavar="NAME", help="With one --peer-region: the witness's region.")
 @click.option("--profile", type=_PROFILES, help="Whose behavior clients see; by default, the service's profile.")
+@click.option("--kms-key", metavar="URI", help="The new cluster's key; by default, the backup's or else the service's.")
 @_data
 def restore_cluster(
     target: str,
@@ -197,6 +198,7 @@ def restore_cluster(
     peers: tuple[str, ...],
     witness_region: str,
     profile: str | None,
+    kms_key: str | None,
     data: Path | None,
 ) -> None:
     """Restore the backup in TARGET as a new cluster, print its ID, and wait until it is ACTIVE.
@@ -210,19 +212,16 @@ def restore_cluster(
     from deploy.control.service.client import ServiceClient
     from deploy.control.service.restores import Request, restoring
     from deploy.control.service.settings import ServiceSettings
-    from deploy.server.backup.encryption import KEYS
     from deploy.server.backup.planning import RestorePoint, parse_restore_point
     from deploy.server.backup.restore import restore
 
     point = parse_restore_point(at) if at else RestorePoint()
     client = ServiceClient.find(data := data or ServiceSettings().directory)
     backup = open_backup(target, key=key).with_kms_keys()
-    with (
-        restoring(data, Request(client.key_id, peers, witness_region, profile or "")) as (identifier, config),
-        progress_bars() as bars,
-    ):
-        if backup.items(KEYS) and not config.encryption.kms_key:
-            click.echo("warning: a KMS key protects the backup, but the service has no kms_key", err=True)
+    request = Request(
+        client.key_id, peers, witness_region, profile or "", kms_key or min(backup.kms_keys(), default="")
+    )
+    with restoring(data, request) as (identifier, config), progress_bars() as bars:
         restore(backup, config, point, is_recent=False, progress=bars)
     click.echo(identifier)
     _wait_until_active(client, client.call("GetCluster", identifier=identifier))

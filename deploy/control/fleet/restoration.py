@@ -1,0 +1,202 @@
+"""Brings back a lost fleet from its backup target (`boreal fleet restore`).
+
+    saved state ─▶ no hosts, every cluster CREATING without nodes ─▶ `identity.found`                     the command
+    a host of the cluster's region founds it ─▶ `lifecycle` restores it ─▶ `repair` replicates it         the hosts
+
+Each cluster gets a journal with a new name, and so a new folder. The command writes nothing to the target.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.admission import removal
+from deploy.control.fleet.identity import found
+from deploy.control.fleet.links import Links
+from deploy.control.fleet.placement import Capacity, choose, emptied, with_node
+from deploy.control.fleet.state import ADMISSIONS, FILE_NAME, Changes, Host, Placement, State
+from deploy.control.fleet.state_backup import LINEAGE, SavedState, new_name
+from deploy.control.service.audit import record_action
+from deploy.control.service.clusters import SYSTEM, BackupSource, Cluster, ClusterStore, Failure
+from deploy.control.service.fleet_keys import FleetKeys
+from deploy.control.service.lifecycle import COPIES_MAX
+from deploy.control.service.recovery_points import POINTS, RecoveryPoint, sources_of
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.streams import StreamState
+from deploy.server.backup.listing import EVENTS, exact_time, read_listing
+from deploy.server.backup.status_file import recorded_address
+from deploy.server.backup.target import open_target
+from deploy.server.config import ConfigError
+from frontend.wire.auth.access_keys import AccessKeys
+from journal.durable_files import replace_file
+
+THREADS_MAX = 16
+CONNECT_SECONDS_MAX = 2.0
+
+
+def install_keys(settings: ServiceSettings, saved: SavedState, key: str) -> None:
+    """Write the keys with which this host reads the clusters' backups, for the owner of its directory."""
+    files = {Path(path): content for path, content in saved.key_files.items() if not os.path.lexists(path)}
+    if settings.backup_encrypt_to:
+        files[settings.restore_key_file] = key.encode()
+    owner = settings.directory.stat()
+    for file, content in files.items():
+        created = [each for each in file.parents if not each.exists()]
+        file.parent.mkdir(0o700, parents=True, exist_ok=True)
+        replace_file(file, content)
+        for path in (*created, file) if os.geteuid() == 0 else ():
+            os.lchown(path, owner.st_uid, owner.st_gid)
+
+
+async def restore(settings: ServiceSettings, address: str, saved: SavedState, say: Callable[[str], None]) -> None:
+    """Make this host the first of the restored fleet. The caller holds the lock on a directory without `fleet.key`.
+
+    That file is written last, so an interrupted call can be repeated. Raises ConfigError and BackupError.
+    """
+    for name, value in saved.settings.items():
+        if getattr(settings, name) != value:
+            raise ConfigError(f'the lost fleet had another {name}: set {name} = "{value}"')
+    if any(settings.directory.glob("clusters/*")):
+        raise ConfigError(f"{settings.directory} has clusters: restore into an empty directory")
+    for file in (*settings.directory.glob(f"{FILE_NAME}*"), settings.access_keys_file):
+        file.unlink(missing_ok=True)
+    with contextlib.closing(State(settings.directory, FleetKeys.parse(saved.fleet_key))) as state:
+        await state.apply(saved.rows)
+        say(f"the fleet's state is from {exact_time(round(saved.saved_at * 1e6))}")
+        changes = await asyncio.to_thread(_changes, settings, state, recorded_address(address).rstrip("/"), saved, say)
+        await state.apply(state.encode(state.version + 1, changes))
+        AccessKeys(settings.access_keys_file).merge(list(state.keys.values()))
+    replace_file(settings.fleet_key_file.with_suffix(".pending"), saved.fleet_key.encode())
+    await found(settings)
+    record_action(settings.directory, "RestoreFleet", {"target": recorded_address(address)})
+
+
+def _answers(host: Host) -> bool:
+    with contextlib.suppress(OSError), socket.create_connection((host.address, host.port), CONNECT_SECONDS_MAX):
+        return True
+    return False
+
+
+def _changes(
+    settings: ServiceSettings, state: State, target: str, saved: SavedState, say: Callable[[str], None]
+) -> Changes:
+    changes: Changes = {("host", name): None for name in state.hosts}
+    changes[LINEAGE.name, new_name()] = len(state.read(LINEAGE))
+    for name in state.read(ADMISSIONS):
+        changes |= removal(state, name)
+    growing = {}
+    for name, point in state.read(POINTS).items():  # the target may be a copy of the one that the fleet wrote to
+        moved = replace(point, target=target) if point.target == saved.target else point
+        if point.status == "CREATING":
+            moved = replace(moved, status="FAILED", message="the fleet was lost")
+        elif point.is_growing:
+            growing[point.key] = moved
+        changes[POINTS.name, name] = moved
+    with ThreadPoolExecutor(THREADS_MAX) as threads:
+        rivals = [each for each in state.hosts.values() if each.backup_target == settings.backup_address]
+        for host, is_running in zip(rivals, threads.map(_answers, rivals), strict=True):
+            if is_running:
+                raise ConfigError(f"{host.address}:{host.port} still runs: stop it, or set another backup_target here")
+        placements = [each for each in state.placements.values() if each.key != SYSTEM]
+        for more, line in threads.map(lambda each: _restored(state, each, target, growing.get(each.key)), placements):
+            changes |= more
+            say(line)
+    return changes
+
+
+def _restored(state: State, placement: Placement, target: str, point: RecoveryPoint | None) -> tuple[Changes, str]:
+    """Return the records of a placement and its clusters in the restored fleet, and a line for the operator."""
+    key, first = placement.key, state.clusters[placement.key]
+    group, label = [first, *(state.clusters[each] for each in first.peers)], f"cluster {key} of account {first.account}"
+    if first.status == "DELETING":
+        changes: Changes = {("cluster", each.identifier): None for each in group}
+        return changes | {("placement", key): None}, f"{label}: stays deleted"
+    addresses = [f"{target}/fleet/{placement.journal}", *([point.address] if point else [])]
+    if point is None and first.backup is not None and first.backup.address:
+        addresses.append(first.backup.address)
+    ends = {each: _end_us(each) for each in dict.fromkeys(addresses)}
+    address, failure = max(ends, key=ends.__getitem__), first.failure if first.status == "FAILED" else None
+    if point is not None and point.status == "EXPIRED":
+        failure = Failure("INTERNAL_ERROR", "its backup lacks an erasure")
+    elif ends[address]:
+        outcome = f"its last commit is from {exact_time(ends[address])}"
+    elif len(addresses) > 1:
+        address, outcome = addresses[-1], f"WARNING: it stays CREATING, because {addresses[-1]} is missing"
+    elif first.source is not None:
+        failure = failure or Failure("INTERNAL_ERROR", "the fleet was lost before this copy had a backup")
+    else:
+        address, outcome = "", "WARNING: no commit of it was ever backed up, so it will be EMPTY"
+    sources = tuple([replace(each, policy="") for each in sources_of(group)])
+    if point is None and first.backup is not None:
+        sources += first.backup.sources
+    changes, offset = {("placement", key): emptied(placement)}, max(each.last_stream_number for each in group)
+    for each in group:
+        is_pending = each.status == "PENDING_DELETE" or (each.is_returning and each.backup and each.backup.is_pending)
+        # A restore invalidates the slots of streams, and a new number gives a stream a new one.
+        streams = [
+            replace(stream, number=stream.number + offset, state=StreamState("CREATING")) if stream.is_live else stream
+            for stream in each.streams
+        ]
+        changes["cluster", each.identifier] = replace(
+            each,
+            status="FAILED" if failure else "CREATING",
+            failure=failure,
+            backup=BackupSource(address, sources, is_pending=bool(is_pending)),
+            streams=tuple(streams),
+            last_stream_number=2 * offset,
+        )
+    return changes, f"{label}: {f'WARNING: it is FAILED: {failure.message}' if failure else outcome}"
+
+
+def _end_us(address: str) -> int:
+    return max((each.commit_ts for each in read_listing(open_target(address).items(EVENTS)).segments), default=0)
+
+
+def _returning(state: State) -> list[Cluster]:
+    return [each for each in state.clusters.values() if each.is_returning and each.placement == each.identifier]
+
+
+def progress(settings: ServiceSettings, state: State, links: Links, store: ClusterStore) -> Changes:
+    """Return the changes by which this host reports on the clusters that it restores, and takes on one more."""
+    if not (returning := _returning(state)):
+        if state.version:
+            settings.restore_key_file.unlink(missing_ok=True)
+        return {}
+    changes: Changes = {}
+    capacity, count, waiting = Capacity.of(state, links), 0, []
+    for cluster in returning:
+        placement, local = state.placements[cluster.placement], store.get(cluster.identifier)
+        if not placement.nodes and cluster.region == settings.region:
+            waiting.append(placement)
+        elif placement.nodes and placement.nodes[0].host == links.name:
+            count += cluster.failure is None
+            if local is not None and (local.failure is None) != (cluster.failure is None):
+                changes["cluster", cluster.identifier] = replace(cluster, failure=local.failure)
+    for placement in waiting if count < COPIES_MAX and links.name in capacity.open else ():
+        if len(choose(placement, capacity)) >= len(placement.slots):
+            changes["placement", placement.key] = with_node(placement, links.name, placement.slots[0], is_founder=True)
+            break
+    return changes
+
+
+def problems(state: State) -> list[str]:
+    """Describe a restore that is in progress. A tenant can make its own fail, so that is only one of `warnings`."""
+    found = [each for each in _returning(state) if each.failure is None]
+    regions = sorted({slot.region for each in found for slot in state.placements[each.placement].slots})
+    return [f"{len(found)} cluster(s) have yet to be restored, on hosts in {', '.join(regions)}"] if found else []
+
+
+def warnings(store: ClusterStore) -> list[str]:
+    """Describe the restores that this host keeps trying."""
+    found = sorted(
+        f"{each.identifier}: {each.failure.message}" for each in store.all() if each.is_returning and each.failure
+    )
+    return [f"the restore of {len(found)} cluster(s) keeps failing, such as {found[0]}"] if found else []

@@ -1,0 +1,99 @@
+"""Runs `boreal` commands on a cluster's files, at low priority and as the cluster's user, and keeps their outcomes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import sys
+from pathlib import Path
+
+import msgspec
+
+from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
+from deploy.control.service.isolation import command_environment, read_end
+from deploy.server.backup.missing_objects import Contents
+from journal.durable_files import replace_file
+from journal.errors import BorealError
+
+FOLDER_NAME = "maintenance"
+"""The outcomes are in a folder of their own, because a change of the cluster's directory would end the status IDLE."""
+CHECK_SECONDS_MAX = 600.0
+COMMAND_SECONDS_MAX = 12 * 3600.0
+STOP_SECONDS_MAX = 2.0
+MESSAGE_LENGTH_MAX = 1000
+
+
+class CommandFailed(BorealError):
+    """A scheduled backup or verification has failed. The message is the end of its output."""
+
+    def __init__(self, output: str, status: int | None = None) -> None:
+        super().__init__(" ".join(output.split())[-MESSAGE_LENGTH_MAX:] or f"exit status {status}")
+        self.status = status
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    """The latest backup or verification of a node. The last four fields describe the latest backup that has succeeded.
+
+    Attributes:
+        at, began_at: Unix times. The first is the end of the latest attempt.
+        error: Empty after a success.
+        content: The backup's address and, for a sleeping cluster, the journal position.
+        erased_us: The latest erasure that had been requested.
+    """
+
+    at: float = 0.0
+    error: str = ""
+    began_at: float = 0.0
+    content: str = ""
+    erased_us: int = 0
+    objects: Contents = Contents()
+
+
+def read_outcome(directory: Path, kind: str) -> Outcome:
+    """Return the outcome of the latest `backup` or `verification` in a cluster's directory."""
+    try:
+        return msgspec.json.decode((directory / FOLDER_NAME / f"{kind}.json").read_bytes(), type=Outcome)
+    except (OSError, ValueError):  # the work is simply done again
+        return Outcome()
+
+
+async def write_outcome(directory: Path, kind: str, outcome: Outcome) -> None:
+    """Store the result of `read_outcome`. Raises OSError."""
+    (directory / FOLDER_NAME).mkdir(exist_ok=True)
+    await asyncio.to_thread(replace_file, directory / FOLDER_NAME / f"{kind}.json", msgspec.json.encode(outcome))
+
+
+def data_option(store: ClusterStore, cluster: Cluster) -> str:
+    """Return the option that names a cluster's data directory."""
+    return f"--data={store.directory(cluster.identifier) / DATA_NAME}"
+
+
+async def run_command(store: ClusterStore, cluster: Cluster, *words: str, target: str = "") -> str:
+    """Run a command that may use the backup at `target`, and return its output. Raise CommandFailed or OSError."""
+    directory = store.directory(cluster.identifier)
+    async with command_environment(store.isolation, directory, cluster.owner, target) as environment:
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-m", "deploy.tools.cli.background", str(os.getpid()), *words),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+            env=environment,
+            start_new_session=True,  # Ctrl-C must not be recorded as a failure
+        )
+        assert process.stdout is not None
+        try:
+            async with asyncio.timeout(COMMAND_SECONDS_MAX):
+                output = (await read_end(process.stdout)).decode(errors="replace")
+                await process.wait()
+        except TimeoutError:
+            raise CommandFailed(f"it did not finish within {COMMAND_SECONDS_MAX:g} s") from None
+        finally:
+            for end in (process.terminate, process.kill):
+                with contextlib.suppress(ProcessLookupError, TimeoutError):
+                    end()
+                    await asyncio.wait_for(process.wait(), STOP_SECONDS_MAX)
+    # `boreal data backup` only logs that a base snapshot has failed, although a restore may need it.
+    if process.returncode or " ERROR " in output:
+        raise CommandFailed(output, process.returncode)
+    return output[-MESSAGE_LENGTH_MAX:].strip()

@@ -1,0 +1,399 @@
+"""Takes a host's backups: on a schedule, on request, after an erasure, and before a deletion.
+
+A cluster without a commit since its last backup is not woken, unless its folder in the target has changed. The records
+are the only memory of requested work, so another host, or this one after a restart, continues it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple, Protocol, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from deploy.control.service.audit import record_action
+from deploy.control.service.background_commands import (
+    CHECK_SECONDS_MAX,
+    Outcome,
+    data_option,
+    read_outcome,
+    run_command,
+    write_outcome,
+)
+from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
+from deploy.control.service.lifecycle import Lifecycle
+from deploy.control.service.recovery_points import POINTS, RecoveryPoint, sources_of
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.supervisor import Supervisor
+from deploy.control.service.tables import Changes, Tables
+from deploy.control.service.wake_file import read_erasure, read_position
+from deploy.server.admin.api import await_commits, commit_nothing
+from deploy.server.backup.encryption import EncryptingTarget
+from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read_contents
+from deploy.server.backup.target import BackupError, open_target
+from journal.errors import BorealError
+
+logger = logging.getLogger(__name__)
+
+JOBS_MAX = 4
+"""How many scheduled backups run at a time, and how many others. One account gets half of each."""
+ATTEMPTS_MAX = 3
+POLL_SECONDS = 1.0
+RETRY_SECONDS = 5.0
+_KIND = "backup"
+_ERASED = "it has rows that were erased from the cluster later"
+_INCOMPLETE = "the cluster was deleted without a last backup, so its last commits may be missing"
+Result = TypeVar("Result")
+
+
+class Backup(msgspec.Struct, order=True, rename="camel"):
+    """What a tenant may know about the backup of its cluster. Times are Unix times.
+
+    Attributes:
+        at: The end of the latest attempt.
+        current_at: The backup is known to have all commits before this time. Its age is counted from here.
+    """
+
+    at: float
+    has_failed: bool
+    current_at: float = 0.0
+
+
+class BackupScope(Protocol):
+    """The clusters that share this host's backups: a `SingleScope`, or a fleet."""
+
+    tables: Tables
+
+    def clusters(self) -> Iterable[Cluster]:
+        """Return all clusters, as the API sees them."""
+
+    def group(self, identifier: str) -> list[Cluster]:
+        """Return the clusters that share the journal of this one, starting with the first. None may exist."""
+
+    def is_in_charge(self, record: Cluster) -> bool:
+        """Check whether this host backs up the journal of one of its nodes."""
+
+    def keeps_target(self) -> bool:
+        """Check whether this host does the work that the hosts with its target need only once."""
+
+    async def require_target(self, group: list[Cluster]) -> None:
+        """Raise BackupError unless this host may change its target, and store the rows of these clusters there."""
+
+    async def finish_deletion(self, key: str) -> None:
+        """Delete a cluster that `awaits_backup`."""
+
+
+class SingleScope:
+    """The `BackupScope` of a plain service."""
+
+    def __init__(self, store: ClusterStore, lifecycle: Lifecycle, tables: Tables) -> None:
+        self.tables = tables
+        self.clusters = store.all
+        self._store = store
+        self._lifecycle = lifecycle
+
+    def group(self, identifier: str) -> list[Cluster]:
+        """Return the cluster, if it exists."""
+        return list(filter(None, [self._store.get(identifier)]))
+
+    def is_in_charge(self, record: Cluster) -> bool:
+        """Return True, because there is no other host."""
+        return True
+
+    def keeps_target(self) -> bool:
+        """Return True, because there is no other host."""
+        return True
+
+    async def require_target(self, group: list[Cluster]) -> None:
+        """Allow it: a plain service has one region, and writes only to folders with its own random IDs."""
+
+    async def finish_deletion(self, key: str) -> None:
+        """Let the deletion proceed."""
+        async with self._store.lock(key):
+            for old in self.group(key):
+                await self._store.save(new := replace(old, awaits_backup=False))
+                self._lifecycle.follow(old, new)
+
+
+class _Job(NamedTuple):
+    is_requested: bool
+    owner: str
+
+
+class Backups:
+    """The backups of one host.
+
+    Attributes:
+        latest: The backup of each cluster that this host is in charge of, by the ID of its first peer.
+    """
+
+    def __init__(
+        self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor, scope: BackupScope
+    ) -> None:
+        self.latest: dict[str, Backup] = {}
+        self._settings = settings
+        self._store = store
+        self._supervisor = supervisor
+        self._scope = scope
+        self._threads = ThreadPoolExecutor(2 * JOBS_MAX + 1)  # a silent bucket must not block the threads that save
+        self._errors: dict[str, str] = {}
+        self._jobs: dict[str, _Job] = {}
+
+    @property
+    def errors(self) -> dict[str, str]:
+        """Return why backups have failed or are late, by the keys of `latest`."""
+        late_at = time.time() - 2 * self._settings.backup_seconds - CHECK_SECONDS_MAX
+        errors = {key: "it is overdue" for key, each in self.latest.items() if each.current_at < late_at}
+        return errors | self._errors
+
+    async def run(self) -> None:
+        """Work until the task is canceled. A plain service without a target only ends the work that is left."""
+        settings, erasures, checked_at = self._settings, dict[str, int](), dict[str, float]()
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                now, points = time.monotonic(), self._scope.tables.read(POINTS).values()
+                requested = {each.key for each in points if each.status == "CREATING"}
+                usable = [each for each in self._store.all() if each.takes_clients or each.awaits_backup]
+                requested.update(_key(each) for each in usable if each.awaits_backup)
+                if not (settings.backup_target or settings.fleet_host or requested):
+                    return
+                wanted = [each for each in usable if settings.backup_target or _key(each) in requested]
+                records = {_key(each): each for each in wanted if self._scope.is_in_charge(each)}
+                for known in (self.latest, self._errors, erasures, checked_at):
+                    for key in known.keys() - records.keys():
+                        del known[key]
+                due_at = now - min(settings.backup_seconds / 10, CHECK_SECONDS_MAX)
+                for key in sorted(records, key=lambda each: checked_at.get(each, due_at)):
+                    record, erased_us = records[key], erasures.get(key, 0)
+                    if self._supervisor.is_awake(record.identifier):
+                        erased_us = read_erasure(self._store.directory(record.identifier))
+                    job = _Job(key in requested or erased_us != erasures.get(key, 0), record.owner)
+                    if (job.is_requested or checked_at.get(key, due_at) <= due_at) and self._has_turn(key, job):
+                        self._jobs[key], erasures[key], checked_at[key] = job, erased_us, now
+                        tasks.create_task(self._run_job(key, self._work(record)))
+                        await asyncio.sleep(0)  # most jobs find nothing to do, and end here
+                if "" not in self._jobs and self._scope.keeps_target():
+                    self._jobs[""] = _Job(False, "")
+                    tasks.create_task(self._run_job("", self._remove_deleted()))
+                await asyncio.sleep(POLL_SECONDS)
+
+    def _has_turn(self, key: str, job: _Job) -> bool:
+        alike = [each for each in self._jobs.values() if each.is_requested == job.is_requested]
+        return key not in self._jobs and len(alike) < JOBS_MAX and alike.count(job) < JOBS_MAX // 2
+
+    async def _run_job(self, key: str, work: Awaitable[None]) -> None:
+        try:
+            await work
+        except Exception as error:
+            is_bug = not isinstance(error, BorealError | OSError)
+            logger.warning("could not update the backups of %s: %s", key or "deleted clusters", error, exc_info=is_bug)
+            await asyncio.sleep(RETRY_SECONDS)
+        finally:
+            del self._jobs[key]
+
+    async def _work(self, record: Cluster) -> None:
+        key, directory = _key(record), self._store.directory(record.identifier)
+        points = self._scope.tables.read(POINTS).values() if self._jobs[key].is_requested else ()
+        for point in (requested := [each for each in points if each.key == key and each.status == "CREATING"]):
+            await self._take_requested(record, point)
+        if record.awaits_backup:
+            await self._take_last(record)
+        elif self._settings.backup_target and (directory / DATA_NAME).exists():
+            # The node remembers only its latest target, which an erasure must find to be the scheduled one.
+            await self._take_scheduled(record, is_forced=bool(requested))
+            await self._record(record)
+
+    async def _in_folder(self, folder: str, work: Callable[[EncryptingTarget], Result]) -> Result:
+        address = self._address(folder)
+        return await asyncio.wrap_future(self._threads.submit(lambda: work(EncryptingTarget(open_target(address)))))
+
+    def _address(self, folder: str) -> str:
+        if not self._settings.backup_target:
+            raise BackupError("the cluster's host has no backup_target")
+        return f"{self._settings.backup_target.rstrip('/')}/{folder}"
+
+    async def _take(self, record: Cluster, folder: str, *, expires: bool = False) -> Contents:
+        settings, store, address = self._settings, self._store, self._address(folder)
+        options = [data_option(store, record), *[f"--encrypt-to={each}" for each in settings.backup_encrypt_to]]
+        await run_command(store, record, "backup", "take", address, *options, target=address)
+        if expires and settings.backup_keep_days:
+            keep = f"--keep={settings.backup_keep_days}"
+            await run_command(store, record, "backup", "expire", address, keep, target=address)
+        return await self._in_folder(folder, read_contents)
+
+    async def _take_scheduled(self, record: Cluster, *, is_forced: bool) -> str:
+        """Bring the cluster's own folder up to date if that is due. Return the error, or ""."""
+        key, directory, now = _key(record), self._store.directory(record.identifier), time.time()
+        last, folder = read_outcome(directory, _KIND), _folder(record)
+        position, erased_us = read_position(directory), read_erasure(directory)
+        content = f"{self._address(folder)} {position}"
+        if last.content.rpartition(" ")[0] != self._address(folder):
+            last = Outcome(last.at, last.error)
+        known = self.latest.setdefault(
+            key, Backup(last.at, bool(last.error), last.began_at or record.created_at or now)
+        )
+        is_forced |= known.has_failed or not last.began_at or erased_us > last.erased_us
+        if not is_forced and abs(now - max(known.at, known.current_at)) < self._settings.backup_seconds:
+            return ""
+        try:
+            await self._scope.require_target(self._scope.group(key))
+            has_changed = await self._in_folder(folder, lambda target: prepare_rewrite(target, last.objects))
+            outcome = last
+            if is_forced or has_changed or position is None or content != last.content:
+                objects = await self._take(record, folder, expires=position != 0)
+                outcome = Outcome(time.time(), "", now, content, erased_us, objects)
+            self.latest[key] = Backup(outcome.at, False, now)
+            self._errors.pop(key, None)
+        except (BorealError, OSError) as error:
+            outcome = replace(last, at=time.time(), error=str(error) or repr(error))
+            self.latest[key], self._errors[key] = Backup(outcome.at, True, known.current_at), outcome.error
+            logger.error("cluster %s: the backup has failed: %s", record.identifier, error)
+        if outcome != last:
+            await write_outcome(directory, _KIND, outcome)
+        return outcome.error
+
+    async def _with_all_commits(self, record: Cluster, work: Callable[[], Awaitable[Result]]) -> Result | None:
+        """Do some work while the member runs and has every acknowledged commit. Return None if it keeps failing."""
+        data = self._store.directory(record.identifier) / DATA_NAME
+        for attempt in range(ATTEMPTS_MAX):
+            await asyncio.sleep(RETRY_SECONDS if attempt else 0)
+            try:
+                async with self._supervisor.awake(record.identifier):
+                    await asyncio.wrap_future(self._threads.submit(await_commits, data))
+                    return await work()
+            except (BorealError, OSError) as error:
+                logger.error("cluster %s: a requested backup has failed: %s", record.identifier, error)
+        return None
+
+    async def _take_requested(self, record: Cluster, point: RecoveryPoint) -> None:
+        directory, settings = self._store.directory(record.identifier), self._settings
+
+        async def take() -> RecoveryPoint:
+            await self._scope.require_target(self._scope.group(point.key))
+            for step in (commit_nothing, await_commits):  # a backup without an event cannot be restored
+                await asyncio.wrap_future(self._threads.submit(step, directory / DATA_NAME))
+            erased_us, objects = read_erasure(directory), await self._take(record, point.folder)
+            return replace(point, status="COMPLETED", erased_us=erased_us, byte_count=sum(objects.sizes.values()))
+
+        new = await self._with_all_commits(record, take)
+        done = replace(
+            new or replace(point, status="FAILED", message="the service's log says why"),
+            target=settings.backup_address,
+            needs_secret_key=bool(settings.backup_encrypt_to),
+            completed_at=time.time(),
+        )
+        if new is not None or self._scope.is_in_charge(record):
+            await self._update(lambda each: done if each == point else each)
+
+    async def _take_last(self, record: Cluster) -> None:
+        """Back up a cluster that is DELETING. It is deleted even if that fails, because its disk may be needed."""
+        key, store, settings = _key(record), self._store, self._settings
+
+        async def take() -> bool:
+            if error := await self._take_scheduled(record, is_forced=True):
+                raise BackupError(error)
+            if read_erasure(store.directory(record.identifier)):  # without the cluster, this could never be done
+                address = self._address(_folder(record))
+                options = ("--yes", "--expire-slots", "--expire-backups", f"--backup={address}")
+                await run_command(
+                    store, record, "history", "erase", data_option(store, record), *options, target=address
+                )
+            return True
+
+        message = "" if await self._with_all_commits(record, take) else _INCOMPLETE
+        if message:
+            if not self._scope.is_in_charge(record):
+                return
+            await asyncio.to_thread(
+                record_action,
+                settings.directory,
+                "SkipLastBackup",
+                {"identifier": key},
+                account=record.account,
+                actor="host",
+            )
+        try:
+            await self._record(record)
+            now, days = time.time(), settings.backup_keep_days
+            await self._update(lambda each: each.closed(now, days, message) if each.key == key else each)
+        finally:  # a full disk can store no record until the cluster is gone
+            await self._scope.finish_deletion(key)
+
+    async def _record(self, record: Cluster) -> None:
+        """Record the scheduled backup, and apply the cluster's latest policies and erasure to all its backups."""
+        key, settings, tables, now = _key(record), self._settings, self._scope.tables, time.time()
+        directory, folder = self._store.directory(record.identifier), _folder(record)
+        last, erased_us, name = read_outcome(directory, _KIND), read_erasure(directory), folder.rpartition("/")[2]
+
+        def updated(point: RecoveryPoint) -> RecoveryPoint:
+            if point.status == "COMPLETED" and point.erased_us < erased_us:
+                point = replace(point, status="EXPIRED", message=_ERASED)
+            return replace(point, sources=sources_of(self._scope.group(key)))
+
+        def decide() -> Changes:
+            if not self._scope.group(key):
+                return {}
+            points = tables.read(POINTS)
+            own = points.get(name)
+            if last.objects.has_events and self._scope.is_in_charge(record):
+                own = RecoveryPoint(
+                    identifier=name,
+                    key=key,
+                    sources=(),
+                    target=settings.backup_address,
+                    folder=folder,
+                    created_at=own.created_at if own else now,
+                    status="COMPLETED",
+                    is_growing=True,
+                    erased_us=last.erased_us,
+                    needs_secret_key=bool(settings.backup_encrypt_to),
+                )
+            if own is not None and updated(own) == points.get(name) and not erased_us:
+                return {}
+            new = {each.identifier: each for each in points.values() if each.key == key and each.status != "CREATING"}
+            if own is not None:  # the folder from before a restore of the fleet has a successor
+                new = {each: new[each].closed(now, settings.backup_keep_days) for each in new} | {name: own}
+            changed = [each for each in map(updated, new.values()) if each != points.get(each.identifier)]
+            return {(POINTS.name, each.identifier): each for each in changed}
+
+        if decide():
+            await tables.change(decide)
+
+    async def _update(self, change: Callable[[RecoveryPoint], RecoveryPoint | None]) -> None:
+        """Replace each record with what `change` returns for it. None deletes it."""
+
+        def decide() -> Changes:
+            points = self._scope.tables.read(POINTS).items()
+            return {(POINTS.name, name): new for name, each in points if (new := change(each)) is not each}
+
+        await self._scope.tables.change(decide)
+
+    async def _remove_deleted(self) -> None:
+        scope, settings, now = self._scope, self._settings, time.time()
+        await self._update(
+            lambda each: each if scope.group(each.key) else each.closed(now, settings.backup_keep_days, _INCOMPLETE)
+        )
+        own = [each for each in scope.tables.read(POINTS).values() if each.target in ("", settings.backup_address)]
+        if due := [each for each in own if each.is_deleted(now)]:
+            await scope.require_target([])
+            needed = {each.backup.address for each in scope.clusters() if each.backup and each.status == "CREATING"}
+            folders = {each.folder for each in due if each.address not in needed}
+            for folder in folders:
+                await self._in_folder(
+                    folder, lambda target: target.remove([item.name for item in target.items("")][::-1])
+                )
+            await self._update(lambda each: None if each.folder in folders else each)
+
+
+def _key(record: Cluster) -> str:
+    return record.placement or record.identifier
+
+
+def _folder(record: Cluster) -> str:
+    # A cluster that joins a fleet, or is restored with it, becomes another database, which its backup would refuse.
+    return f"fleet/{record.membership.journal}" if record.membership is not None else record.identifier
