@@ -301,7 +301,7 @@ class Operations:
         if request.peer_regions or request.witness_region:
             cluster = self._with_peers(
                 replace(cluster, status="PENDING_SETUP"),
-                model.MultiRegionProperties(witness_region=request.witness_region or None),
+                model.MultiRegionProperties(request.witness_region, multi_region_enabled=True),
                 caller,
             )
             caller.require("AddPeerCluster", self._arn(cluster))
