@@ -48,6 +48,7 @@ from deploy.control.service.channel import (
     Stopping,
     Wake,
 )
+from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.idle_sessions import IdleSessions
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.control.service.node_load import LoadMeter
@@ -104,6 +105,8 @@ def run_cluster(start: Start, channel: Channel) -> NoReturn:
     with contextlib.suppress(OSError):  # a sandbox may forbid it
         # When memory runs out, the kernel should kill one cluster and not the service with all of them.
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))
+    if start.config.cluster_id == SYSTEM:
+        os.environ["OTEL_SDK_DISABLED"] = "true"  # its statements are the hosts' own polling
     uvloop.run(_run(start, channel))
 
 
@@ -427,8 +430,10 @@ class _ClusterProcess:
                     self._listener.registry.cancel(message.process_id, message.secret)
                 case StreamOrders() | Grant():
                     self._streams.receive(message)
+                case Reload() if self._has_started:
+                    self._node.reload()  # before the next client, which may trust only a new CA
                 case Reload():
-                    self._must_reload = True  # the node may still be starting
+                    self._must_reload = True  # the node is still starting
                     self._changed.set()
                 case Sleep():
                     self._asked = message
