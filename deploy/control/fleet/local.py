@@ -34,7 +34,7 @@ from deploy.control.fleet.trust import Admissions
 from deploy.control.service.fork_server import preload
 from deploy.control.service.local_hosts import FAULTS_NAME, is_serving
 from deploy.control.service.server import prepare_directory, run_service
-from deploy.control.service.settings import ADDRESSES_NAME, ServiceSettings
+from deploy.control.service.settings import ADDRESSES_NAME, FLEET_KEY_NAME, ServiceSettings
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import LAUNCHER_NAME, holder, lock, wait_until_free
 from deploy.server.sandbox.faults import (
@@ -224,10 +224,10 @@ def needs_token(host: ServiceSettings, directories: Sequence[Path]) -> bool:
 
 
 def enroll(host: ServiceSettings, directories: Sequence[Path]) -> None:
-    """Join a stopped host with a token from a host in one of these directories. Raise ClusterError if none gives one."""
+    """Join a stopped host with a token from a host in one of these directories. Raise ClusterError."""
     deadline, reason = time.monotonic() + WAIT_SECONDS_MAX, "no other host is running"
     while time.monotonic() < deadline:
-        for directory in filter(holder, directories):
+        for directory in [each for each in directories if each != host.directory and (each / FLEET_KEY_NAME).exists()]:
             try:
                 return asyncio.run(join(host, ask(directory, TOKEN, True)))
             except (BorealError, OSError) as error:

@@ -100,16 +100,22 @@ class KeyRotation:
         new, sender = secrets.token_bytes(KEY_BYTES), HostKey("rotation")
         keys = state.fleet_keys = state.fleet_keys.including([new])
         receivers = [admissions[name].certificate for name in state.hosts if not admissions[name].removed_under]
-        changes: Changes = {("key", key.id): key for key in state.keys.values() if key.revoked_at is None}
+        valid = [key for key in state.keys.values() if key.revoked_at is None]
+        valid.sort(key=lambda key: (key.account != DEFAULT_ACCOUNT, key.created_at))
+        changes: Changes = {}
         changes[ROTATION_KEY] = Rotation(
             stage="starting",
             current=key_id(new),
             signing=key_id(keys.signing),
             trusted=(key_id(keys.signing), key_id(new)),
-            access_keys=tuple([name for _, name in changes]),
+            access_keys=tuple([key.id for key in valid]),
             sender=sender.certificate,
             encrypted={fingerprint(each): sender.cipher(each).encrypt(keys.text().encode()) for each in receivers},
         )
+        # dsql.env and the commands on a host use the oldest unrestricted key, which this one will be.
+        for old in [key for key in valid if {"*", "dsql:*"} & set(key.actions)][:1]:
+            successor = AccessKey(*new_credentials(), old.principal, old.actions, int(time.time()))
+            changes["key", successor.id] = successor
         for name in absent(state):
             changes |= removal(state, name)
         return changes
@@ -120,13 +126,7 @@ class KeyRotation:
         if rotation.stage in ("finishing", "finished"):
             return {}
         now = int(time.time())
-        keys = {key.id: replace(key, secret="", revoked_at=now) for key in self._exposed(rotation)}
-        left = [key for key in (self._state.keys | keys).values() if key.revoked_at is None]
-        if not any(map(_is_operators, left)):  # dsql.env and the commands on the hosts need one
-            for old in list(filter(_is_operators, keys.values()))[:1]:
-                new = AccessKey(*new_credentials(), old.principal, old.actions, now)
-                keys[new.id] = new
-        changes: Changes = {("key", name): key for name, key in keys.items()}
+        changes: Changes = {("key", key.id): replace(key, secret="", revoked_at=now) for key in self._exposed(rotation)}
         return changes | {ROTATION_KEY: replace(rotation, stage="finishing", signing=rotation.current)}
 
     async def _advance(self) -> None:
@@ -158,10 +158,6 @@ class KeyRotation:
                 if (text := " ".join(dict.fromkeys([new, *kept]))) != cluster.owner_verifier:
                     changes["cluster", cluster.identifier] = replace(cluster, owner_verifier=text)
         return changes
-
-
-def _is_operators(key: AccessKey) -> bool:
-    return key.account == DEFAULT_ACCOUNT and not {"*", "dsql:*"}.isdisjoint(key.actions)
 
 
 def _listed(names: list[str]) -> str:

@@ -76,6 +76,11 @@ def parse_verifier(text: str) -> ScramVerifier | None:
     return ScramVerifier(int(match[1]), salt, stored, server)
 
 
+def parse_verifiers(stored: str | None) -> list[ScramVerifier]:
+    """Parse a role's stored password. While `boreal serve` replaces one, it has several verifiers with one salt."""
+    return list(filter(None, map(parse_verifier, (stored or "").split())))
+
+
 def make_verifier(password: str, iterations: int = DEFAULT_ITERATIONS, salt: bytes | None = None) -> ScramVerifier:
     """Build the verifier for a password, with a random salt by default. Takes a few milliseconds."""
     salt = secrets.token_bytes(SALT_BYTES) if salt is None else salt

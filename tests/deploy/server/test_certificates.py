@@ -5,11 +5,13 @@ Method: real TLS handshakes over memory buffers, with certificates from the same
 
 from __future__ import annotations
 
+import datetime
 import os
 import ssl
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -181,6 +183,23 @@ def test_local_certificates_are_renewed(tmp_path: Path, monkeypatch: pytest.Monk
         patch.setattr(certificates, "AUTHORITY_DAYS", certificates.RENEWAL_DAYS - 1)
         expiring, _ = ensure("b.test")
     assert ensure("b.test")[0] != expiring
+
+
+@pytest.mark.parametrize("shared", [None, ([b"secret"], "test")])
+def test_a_start_with_a_wrong_clock_does_no_lasting_harm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared: tuple[list[bytes], str] | None
+) -> None:
+    files = certificates.ensure_local_tls(tmp_path, ["a.test"], shared)
+    (of_client := tmp_path / "client.pem").write_bytes(files.ca_file.read_bytes())
+    for days in (900, 5000, -900, -5000):
+        with monkeypatch.context() as patch:
+            now = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days)
+            patch.setattr(certificates, "datetime", clock := Mock(timedelta=datetime.timedelta))
+            clock.datetime.now.return_value = now
+            certificates.ensure_local_tls(tmp_path, ["a.test"], shared)
+        certificates.ensure_local_tls(tmp_path, ["a.test"], shared)
+        for trusted in (of_client, files.ca_file):
+            _shake_hands(files.certificate_file, files.key_file, trusted, "a.test")
 
 
 def _shake_hands(certificate: Path, key: Path, trusted: Path, host: str) -> None:
