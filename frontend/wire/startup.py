@@ -27,9 +27,8 @@ from typing import Protocol, cast
 from frontend.errors import SqlError
 from frontend.types.characters import truncate_name
 from frontend.wire.auth import scram
-from frontend.wire.auth.admission import Authenticator, note_refusal
+from frontend.wire.auth.admission import Authenticator, Credential, note_refusal
 from frontend.wire.auth.hba import SECRET_METHODS, AccessRule, Caller
-from frontend.wire.auth.sigv4 import SignedToken
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
@@ -475,15 +474,12 @@ class StartupHandler(asyncio.Protocol):
             self._proof = self._loop.create_task(self._prove(messages.parse_string(body)))
         elif self._exchange is None:
             mechanism, data = messages.parse_sasl_initial_response(body)
-            stored = self._listener.admission.roles.verifier(user)
             assert self._rule is not None
             assert self._caller is not None
-            is_revoked = self._listener.admission.watch_password(self._rule, self._caller)
-            self._startup = replace(self._startup, is_revoked=is_revoked)
+            verifier, *others = self._listener.admission.verifiers(self._rule, self._caller)
             if self._has_no_token:
                 self._startup = replace(self._startup, authentication="scram-sha-256")
-            verifier = scram.parse_verifier(stored) if stored is not None else None
-            self._exchange = scram.ScramExchange(user, verifier, mechanism, self._end_point())
+            self._exchange = scram.ScramExchange(user, verifier, mechanism, self._end_point(), *filter(None, others))
             if data is None:
                 self._write(messages.authentication_sasl_continue(b""))
             else:
@@ -509,9 +505,7 @@ class StartupHandler(asyncio.Protocol):
             if not self._done:
                 self._refuse(error)
         else:
-            assert self._startup is not None
-            self._startup = replace(self._startup, is_revoked=credential.is_revoked, principal=credential.principal)
-            self._resume(partial(self._authenticated, credential.token))
+            self._resume(partial(self._authenticated, credential))
 
     def _origin(self) -> str:
         """Return the client's origin for login throttling: its network, or its uid on a Unix socket.
@@ -531,15 +525,20 @@ class StartupHandler(asyncio.Protocol):
         final = self._exchange.final(body)
         self._listener.admission.throttle.record_success(self._origin(), self._exchange.user)
         self._write(messages.authentication_sasl_final(final))
-        self._authenticated()
+        assert self._rule is not None
+        assert self._caller is not None
+        self._authenticated(self._listener.admission.watch_password(self._rule, self._caller, self._exchange.verifier))
 
-    def _authenticated(self, token: SignedToken | None = None) -> None:
+    def _authenticated(self, credential: Credential | None = None) -> None:
         """Hand the transport over to a `PostgresConnection`."""
         assert self._startup is not None
         assert self._rule is not None
         assert self._caller is not None
-        if self._rule.method == "iam":
-            self._startup = replace(self._startup, iam=self._listener.admission.iam_session(self._caller, token))
+        if credential is not None:
+            iam = self._listener.admission.iam_session(self._caller, credential) if self._rule.method == "iam" else None
+            self._startup = replace(
+                self._startup, is_revoked=credential.is_revoked, principal=credential.principal, iam=iam
+            )
         if self._startup.is_revoked():  # The client decides how long the exchange takes.
             raise scram.password_failure(self._startup.user)
         self._done = True

@@ -32,7 +32,7 @@ from frontend.access.audit import note
 from frontend.errors import SqlError
 from frontend.wire.auth.hba import AccessRule, Caller, NameMapping, parse_address, parse_rules
 from frontend.wire.auth.password_cache import PasswordCache
-from frontend.wire.auth.scram import password_failure
+from frontend.wire.auth.scram import ScramVerifier, parse_verifiers, password_failure
 from frontend.wire.auth.sigv4 import SignedToken
 from frontend.wire.auth.throttling import LoginThrottle
 from frontend.wire.handover import PeerEndpoint
@@ -123,10 +123,12 @@ class Credential(NamedTuple):
     Attributes:
         is_revoked: Checks whether the credential has been revoked since. Expiry of a token does not count.
         token: An IAM token, without the secret of its key.
+        verifier: That of the password.
     """
 
     is_revoked: Callable[[], bool]
     token: SignedToken | None = None
+    verifier: ScramVerifier | None = None
 
     @property
     def principal(self) -> str | None:
@@ -139,7 +141,7 @@ class IamSession(NamedTuple):
 
     Attributes:
         token: None after a login with a password.
-        password_digest: Identifies the role's `Roles.managed_verifier` at the login.
+        password_digest: Identifies the `Roles.managed_verifier` that the client has proven, if the role has one.
     """
 
     caller: Caller
@@ -367,30 +369,38 @@ class Authenticator:
         if delay is not None:
             await delay
         if rule.method == "token":
-            is_revoked = self._require_token(caller, secret)
+            credential = Credential(self._require_token(caller, secret))
         else:
             # Hash in one background thread, which caps the CPU time that unauthenticated clients can consume.
-            stored, is_revoked = self.roles.verifier(user), self.watch_password(rule, caller)
-            if not await self._password_cache.proves(origin, user, stored, secret):
+            for verifier in self.verifiers(rule, caller):
+                if await self._password_cache.proves(origin, user, str(verifier) if verifier else None, secret):
+                    credential = self.watch_password(rule, caller, verifier)
+                    break
+            else:
                 raise password_failure(user)
         self.throttle.record_success(origin, user)
-        return Credential(is_revoked)
+        return credential
 
-    def watch_password(self, rule: AccessRule, caller: Caller) -> Callable[[], bool]:
-        """Return a function that checks whether the role's password has since changed, expired or been denied.
-
-        Raises:
-            AccessDenied: The cluster's policy denies the login now.
-        """
-        stored, iam = self.roles.verifier(caller.user), self._iam(caller) if rule.method == "iam" else None
-        if iam is not None and (refusal := iam.password_refusal(caller)) is not None:
+    def verifiers(self, rule: AccessRule, caller: Caller) -> Sequence[ScramVerifier | None]:
+        """Return the verifiers of the role's password, or only None. Raise AccessDenied if the policy denies it."""
+        if rule.method == "iam" and (refusal := self._iam(caller).password_refusal(caller)) is not None:
             raise refusal
-        return lambda: self.roles.verifier(caller.user) != stored or bool(iam and iam.password_refusal(caller))
+        return parse_verifiers(self.roles.verifier(caller.user)) or [None]
 
-    def iam_session(self, caller: Caller, token: SignedToken | None) -> IamSession:
+    def watch_password(self, rule: AccessRule, caller: Caller, proven: ScramVerifier | None) -> Credential:
+        """Return a credential that is revoked when this password has changed, expired or been denied."""
+        iam = self._iam(caller) if rule.method == "iam" else None
+
+        def is_revoked() -> bool:
+            is_valid = proven in parse_verifiers(self.roles.verifier(caller.user))
+            return not is_valid or bool(iam and iam.password_refusal(caller))
+
+        return Credential(is_revoked, verifier=proven)
+
+    def iam_session(self, caller: Caller, credential: Credential) -> IamSession:
         """Describe a login under an `iam` rule."""
-        verifier = self.roles.managed_verifier(caller.user)
-        return IamSession(caller, token, hashlib.sha256(verifier.encode()).digest() if verifier else b"")
+        verifier = credential.verifier if self.roles.managed_verifier(caller.user) else None
+        return IamSession(caller, credential.token, _digest(verifier) if verifier else b"")
 
     def session_checker(self) -> Callable[[IamSession], bool]:
         """Return a function that checks whether a session must end. It misses later revocations of keys."""
@@ -399,11 +409,12 @@ class Authenticator:
         def is_refused(session: IamSession) -> bool:
             if own is None:  # a reload has removed the method
                 return True
-            caller, token, _ = session
+            caller, token, digest = session
             iam = own if caller.endpoint is None else own.at(caller.endpoint)
             if token is not None:
                 return iam.is_revoked(caller, token, self.roles)
-            return iam.password_refusal(caller) is not None or self.iam_session(caller, None) != session
+            valid = list(map(_digest, parse_verifiers(self.roles.managed_verifier(caller.user)))) or [b""]
+            return iam.password_refusal(caller) is not None or digest not in valid
 
         return is_refused
 
@@ -430,6 +441,10 @@ class Authenticator:
             token.key not in self.access.token_keys
             or token.issued_at <= self.roles.tokens_revoked_until(user, caller.database)
         )
+
+
+def _digest(verifier: ScramVerifier) -> bytes:
+    return hashlib.sha256(verifier.stored_key).digest()
 
 
 def note_refusal(error: SqlError, **facts: str | None) -> None:

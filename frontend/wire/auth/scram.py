@@ -171,9 +171,12 @@ class ScramExchange:
         verifier: The role's verifier, or None for a mock exchange that fails at the last step.
         mechanism: The SASL mechanism that the client selected.
         end_point: The channel binding data, or None if SCRAM-SHA-256-PLUS was not offered.
+        others: Further verifiers with the same salt. After `final`, `verifier` is the one that the client has proven.
     """
 
-    def __init__(self, user: str, verifier: ScramVerifier | None, mechanism: str, end_point: bytes | None) -> None:
+    def __init__(
+        self, user: str, verifier: ScramVerifier | None, mechanism: str, end_point: bytes | None, *others: ScramVerifier
+    ) -> None:
         offered = (SCRAM,) if end_point is None else (SCRAM_PLUS, SCRAM)
         if mechanism not in offered:
             raise protocol_violation("client selected an invalid SASL authentication mechanism", severity="FATAL")
@@ -182,6 +185,7 @@ class ScramExchange:
         self.end_point = end_point
         self.known = verifier is not None
         self.verifier = verifier or _mock_verifier(user)
+        self._others = others
         self._gs2_header = ""
         self._nonce = ""
         self._client_first_bare = ""
@@ -267,13 +271,13 @@ class ScramExchange:
             raise _malformed("Malformed proof in client-final-message.")
 
         authenticated = ",".join((self._client_first_bare, self._server_first, without_proof)).encode()
-        signature = hmac.digest(self.verifier.stored_key, authenticated, "sha256")
-        client_key = bytes(a ^ b for a, b in zip(proof, signature, strict=True))
-        proven = hmac.compare_digest(hashlib.sha256(client_key).digest(), self.verifier.stored_key)
-        if not (proven and self.known):
-            raise password_failure(self.user)
-        server_signature = hmac.digest(self.verifier.server_key, authenticated, "sha256")
-        return b"v=" + base64.b64encode(server_signature)
+        for verifier in (self.verifier, *self._others):
+            signature = hmac.digest(verifier.stored_key, authenticated, "sha256")
+            client_key = bytes(a ^ b for a, b in zip(proof, signature, strict=True))
+            if hmac.compare_digest(hashlib.sha256(client_key).digest(), verifier.stored_key) and self.known:
+                self.verifier = verifier
+                return b"v=" + base64.b64encode(hmac.digest(verifier.server_key, authenticated, "sha256"))
+        raise password_failure(self.user)
 
 
 def _text(data: bytes) -> str:
