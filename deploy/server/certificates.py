@@ -48,7 +48,7 @@ OWN_CERTIFICATE = "own.pem"
 OWN_KEY = "own.key"
 TOKEN_PUBLIC_KEY = "token.pem"
 TOKEN_KEY = "token.key"
-RENEWAL_DAYS = 30
+RENEWAL_DAYS = 32  # a daily check renews a certificate before monitoring warns about it
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _SYSTEM_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
 _CLOCK_TOLERANCE = datetime.timedelta(hours=1)
@@ -413,12 +413,15 @@ def certificate_expiry_times(config: Config) -> dict[str, float]:
         file = settings[setting]
         if file:
             try:
-                certificates = x509.load_pem_x509_certificates(Path(file).read_bytes())
+                found[setting] = expiry_time(Path(file))
             except (OSError, ValueError) as error:
                 logger.warning("%s %s: %s", setting, file, error)
-            else:
-                found[setting] = min(each.not_valid_after_utc.timestamp() for each in certificates)
     return found
+
+
+def expiry_time(file: Path) -> float:
+    """Return the Unix time at which the first of a file's certificates expires. Raise OSError or ValueError."""
+    return min(each.not_valid_after_utc.timestamp() for each in x509.load_pem_x509_certificates(file.read_bytes()))
 
 
 def _authority_builder(name: str, key: ec.EllipticCurvePrivateKey, days: int) -> x509.CertificateBuilder:

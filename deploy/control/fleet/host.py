@@ -40,6 +40,7 @@ from deploy.control.service.api import Calls
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
@@ -122,8 +123,18 @@ class FleetHost:
         self._set_aside = SetAside(state, links, tasks, store, supervisor)
         loads = Loads(links, tasks, supervisor)
         monitor = FleetMonitor(
-            store, supervisor, maintenance, state, links, loads, api_url(settings), self._own_problems, self._problems
+            store,
+            supervisor,
+            maintenance,
+            state,
+            links,
+            loads,
+            api_url(settings),
+            self._own_problems,
+            self._problems,
+            self._differences,
         )
+        self.monitor: Monitor = monitor
         self._registry = Registry(settings, control, links, store, loads, monitor)
         self.calls: Calls = self._registry
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)

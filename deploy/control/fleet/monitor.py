@@ -1,4 +1,4 @@
-"""The fleet as this host sees it, for the console. It needs no quorum, and sends nothing unless a console is open."""
+"""The fleet as this host sees it, for monitoring. It needs no quorum, and sends nothing unless a console is open."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import re
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
+from itertools import product
 
 import msgspec
 
@@ -15,7 +17,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Host, Node, Placement, State
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore
 from deploy.control.service.maintenance import Backup, Maintenance
-from deploy.control.service.monitor import NODE_SECONDS_MAX, Monitor, NodeReport
+from deploy.control.service.monitor import NODE_SECONDS_MAX, Monitor, NodeReport, Sample
 from deploy.control.service.operations import Response
 from deploy.control.service.supervisor import Supervisor
 from journal.channel import Kind
@@ -44,6 +46,7 @@ class FleetMonitor(Monitor):
 
     Args:
         own_problems, fleet_problems: Return the sentences of `boreal status` about this host's files, and the fleet.
+        differences: Returns those of `own_problems` that are about differing histories.
     """
 
     def __init__(
@@ -57,6 +60,7 @@ class FleetMonitor(Monitor):
         console_url: str,
         own_problems: Callable[[], Awaitable[list[str]]],
         fleet_problems: Callable[[], list[str]],
+        differences: Callable[[bool], Awaitable[list[str]]],
     ) -> None:
         super().__init__(store, supervisor, maintenance)
         self._state = state
@@ -65,6 +69,7 @@ class FleetMonitor(Monitor):
         self._console_url = console_url
         self._own_problems = own_problems
         self._fleet_problems = fleet_problems
+        self._differences = differences
         self._reports: dict[str, HostReport] = {}
         self._surveying, self._surveyed_at = asyncio.Lock(), 0.0
         links.serve(_ECHO, lambda body: asyncio.sleep(0, body))
@@ -86,6 +91,31 @@ class FleetMonitor(Monitor):
             "problems": self._problems() if is_operator else [],
         }
         return listing | {"clusters": clusters, "fleet": fleet}
+
+    def refusal(self) -> str:
+        """Return why a load balancer should avoid this host, or "". Logins do not need the system cluster."""
+        links = self._links
+        if links.present[links.name].is_outdated:
+            return "this host cannot store changes"
+        if links.is_removed or not any(map(links.has_quorum, self._state.placements.values())):
+            return "this host reaches no cluster's quorum"
+        return ""
+
+    async def gauges(self) -> list[Sample]:
+        """Add the hosts, and the number of clusters by their health."""
+        state, links, found = self._state, self._links, await super().gauges()
+        found.append(("boreal_history_differences", {}, len(await self._differences(True))))
+        for name, host in state.hosts.items():
+            found.append(("boreal_host_up", {"host": name, "region": host.region}, links.is_up(name)))
+        locked = {key for presence in links.present.values() for key in presence.locked}
+        counts = Counter(
+            ("system" if key == SYSTEM else "tenant", "locked" if key in locked else self._health(placement))
+            for key, placement in state.placements.items()
+            if key == SYSTEM or state.clusters[key].takes_clients
+        )
+        for kind, health in product(("tenant", "system"), ("healthy", "degraded", "unavailable", "locked")):
+            found.append(("boreal_clusters", {"kind": kind, "health": health}, counts[kind, health]))
+        return found
 
     async def cluster_report(self, peers: list[Cluster]) -> NodeReport:
         """Return the report of a member of the first of these peer clusters that has a working one."""

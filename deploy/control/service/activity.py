@@ -5,44 +5,74 @@ The service adds up the counters itself. They therefore outlast a cluster's slee
 
 from __future__ import annotations
 
+import math
 import time
 import uuid
 from collections import defaultdict
 
 from deploy.control.service.audit import LOGINS_FILE_NAME, AuditLog, Entry, Identity
-from deploy.control.service.channel import LOGINS_MAX, Activity, Login, Series
+from deploy.control.service.channel import (
+    COUNTERS,
+    GAUGES,
+    HOST_COUNTERS,
+    LOGINS_MAX,
+    OPERATOR_GAUGES,
+    Activity,
+    Login,
+    Series,
+)
 from deploy.control.service.clusters import cluster_of
 from deploy.control.service.settings import ServiceSettings
+from deploy.server.monitoring.metrics import METRICS
 from frontend.wire.auth.iam import action_for
+from journal.histogram import Histogram
 
 SERIES_MAX = 200
 """Limit on the counters of one cluster, and on its gauges. A tenant can raise errors with any SQLSTATE."""
 _OTHER_ERRORS: Series = ("boreal_errors_total", (("sqlstate", "other"),))
+_METRICS = {name: metric for metric in METRICS for name in metric.series}
+_BUCKETS = {(("le", bound),) for bound, _ in Histogram().buckets}
+
+
+def _of(samples: list[tuple[Series, float]], names: tuple[str, ...]) -> list[tuple[Series, float]]:
+    """Return the valid samples of some metrics. A process that a tenant has taken over must not spoil a scrape."""
+    return [
+        ((name, labels), value)
+        for (name, labels), value in samples
+        if name in _METRICS and _METRICS[name].name in names and 0 <= value < math.inf
+        if (
+            labels in _BUCKETS if name.endswith("_bucket") else tuple(key for key, _ in labels) == _METRICS[name].labels
+        )
+    ]
 
 
 class ClusterActivity:
-    """The reports of all clusters since the service started."""
+    """The reports of all clusters since the service started. `totals` has the `HOST_COUNTERS`."""
 
     def __init__(self, settings: ServiceSettings) -> None:
         self._region = settings.region
         self._audit = AuditLog(settings.directory, settings.audit_bytes_max, LOGINS_FILE_NAME)
         self._counters: defaultdict[str, dict[Series, float]] = defaultdict(dict)
+        self.totals: defaultdict[Series, float] = defaultdict(float)
         self._gauges: dict[str, dict[Series, float]] = {}
 
     async def record(self, identifier: str, activity: Activity) -> None:
         """Apply a report from the process of a cluster."""
         counters = self._counters[identifier]
-        for series, increase in activity.increases:
+        for series, increase in _of(activity.increases, HOST_COUNTERS):
+            self.totals[series] += increase
+        for series, increase in _of(activity.increases, COUNTERS):
             if series not in counters and len(counters) >= SERIES_MAX and series[0] == _OTHER_ERRORS[0]:
                 series = _OTHER_ERRORS
             if series in counters or len(counters) < SERIES_MAX or series == _OTHER_ERRORS:
                 counters[series] = counters.get(series, 0) + increase
-        self._gauges[identifier] = dict(activity.gauges[:SERIES_MAX])
+        self._gauges[identifier] = dict(_of(activity.gauges, GAUGES + OPERATOR_GAUGES)[:SERIES_MAX])
         await self._audit.write(*(self._entry(identifier, *each) for each in activity.logins[:LOGINS_MAX]))
 
-    def values(self, identifier: str, *, is_awake: bool) -> dict[Series, float]:
-        """Return a copy of a cluster's counters, with its gauges if it is awake."""
-        return self._counters.get(identifier, {}) | (self._gauges.get(identifier, {}) if is_awake else {})
+    def values(self, identifier: str, gauges: tuple[str, ...]) -> dict[Series, float]:
+        """Return a copy of a node's counters, and of the gauges with these names."""
+        last = self._gauges.get(identifier, {})
+        return self._counters.get(identifier, {}) | {series: last[series] for series in last if series[0] in gauges}
 
     def forget(self, identifier: str) -> None:
         """Discard the metrics of a cluster that has been removed."""

@@ -7,7 +7,16 @@ import contextlib
 import logging
 from collections import Counter
 
-from deploy.control.service.channel import COUNTERS, GAUGES, LOGINS_MAX, Activity, Login, Series
+from deploy.control.service.channel import (
+    COUNTERS,
+    GAUGES,
+    HOST_COUNTERS,
+    LOGINS_MAX,
+    OPERATOR_GAUGES,
+    Activity,
+    Login,
+    Series,
+)
 from deploy.server.monitoring.metrics import METRICS, Node, NodeMetrics
 from frontend.access import audit
 from frontend.offload.channel import Channel
@@ -26,8 +35,8 @@ class ActivityReporter(logging.Handler):
     def __init__(self, node: Node, channel: Channel) -> None:
         super().__init__()
         self._channel = channel
-        self._counters = NodeMetrics(node, [each for each in METRICS if each.name in COUNTERS])
-        self._gauges = NodeMetrics(node, [each for each in METRICS if each.name in GAUGES])
+        self._counters = NodeMetrics(node, [each for each in METRICS if each.name in COUNTERS + HOST_COUNTERS])
+        self._gauges = NodeMetrics(node, [each for each in METRICS if each.name in GAUGES + OPERATOR_GAUGES])
         self._reported = _read(self._counters)
         self._logins: Counter[Login] = Counter()
         self._has_logins = asyncio.Event()
@@ -76,4 +85,4 @@ class ActivityReporter(logging.Handler):
 
 def _read(metrics: NodeMetrics) -> dict[Series, float]:
     samples = (sample for family in metrics.collect() for sample in family.samples)
-    return {(sample.name, tuple(sample.labels.items())): sample.value for sample in samples}
+    return {(sample.name, tuple(sample.labels.items())): float(sample.value) for sample in samples}

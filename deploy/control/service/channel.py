@@ -166,18 +166,23 @@ class Login(msgspec.Struct, frozen=True):
 
 
 LOGINS_MAX = 1000
-COUNTERS = {
-    "boreal_transactions": "counter",
-    "boreal_errors": "counter",
-    "boreal_lock_waits": "counter",
-    "boreal_region_wait_seconds": "counter",
-    "boreal_cross_region_lock_round_trips": "counter",
-    "boreal_dpus": "counter",
-    "boreal_statement_read_bytes": "counter",
-    "boreal_statement_written_bytes": "counter",
-    "boreal_commit_seconds": "histogram",
-}
+COUNTERS = (
+    "boreal_transactions", "boreal_errors", "boreal_lock_waits", "boreal_region_wait_seconds",
+    "boreal_cross_region_lock_round_trips", "boreal_dpus", "boreal_statement_read_bytes",
+    "boreal_statement_written_bytes", "boreal_commit_seconds",
+)  # fmt: skip
 GAUGES = ("boreal_sessions", "boreal_transactions_open", "boreal_memory_used_bytes", "boreal_view_file_bytes")
+HOST_COUNTERS = (
+    "boreal_log_synchronization_seconds", "boreal_loop_wait_seconds", "boreal_replication_lag_seconds",
+    "boreal_remote_reads", "boreal_remote_reads_repeated", "process_cpu_seconds",
+)  # fmt: skip
+"""These are added up over all nodes of a host. Like `OPERATOR_GAUGES`, they are hidden from tenants."""
+OPERATOR_GAUGES = (
+    "boreal_ready", "boreal_disk_synchronization_seconds", "boreal_member_connected", "boreal_member_entries_behind",
+    "boreal_feed_lag_seconds", "boreal_ranges", "boreal_storage_node_reachable", "boreal_storage_node_disk_free_ratio",
+    "boreal_clock_distrusted", "boreal_journal_held", "boreal_journal_event_bytes", "boreal_lock_waiting",
+    "boreal_oldest_snapshot_age_seconds", "process_resident_memory_bytes",
+)  # fmt: skip
 Series = tuple[Label, Annotated[tuple[tuple[Label, Label], ...], msgspec.Meta(max_length=8)]]
 """The name of a time series, and the names and values of its labels."""
 
@@ -187,7 +192,7 @@ class Activity(msgspec.Struct, frozen=True):
 
     Attributes:
         logins: At most `LOGINS_MAX` distinct logins, and how often each has occurred.
-        increases, gauges: By how much the `COUNTERS` have risen, and the current values of the `GAUGES`.
+        increases, gauges: By how much the counters above have risen, and the current values of the gauges.
     """
 
     logins: list[tuple[Login, int]]

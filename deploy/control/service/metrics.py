@@ -1,4 +1,7 @@
-"""`GET /metrics` on the API port: the metrics of this host's clusters, as far as the caller may see them.
+"""`/metrics`, `/health` and `/ready` on the API port. None of them reaches a cluster or another host.
+
+A tenant gets the metrics of its clusters. The operator gets those of the host and of all running nodes, so sleeping
+clusters add no series to that scrape.
 
 Prometheus cannot sign a scrape, so the caller sends an access key with HTTP Basic.
 """
@@ -7,37 +10,69 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-from collections.abc import Iterable
+import math
+from collections.abc import Callable, Iterable, Iterator
 
 from aiohttp import web
 from prometheus_client import generate_latest
 from prometheus_client.core import Metric
 
-from deploy.control.service.channel import COUNTERS, GAUGES
+from deploy.control.service.channel import GAUGES, OPERATOR_GAUGES
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of
+from deploy.control.service.monitor import Monitor, Sample
 from deploy.control.service.operations import Caller
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
+from deploy.server.data.disk_space import DiskSpace
+from deploy.server.monitoring.metrics import METRICS
 from frontend.http.auth import basic_credentials
 from frontend.http.errors import HttpError
-from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 
-_AWAKE = "boreal_cluster_awake"
+SERVICE_GAUGES = {
+    "boreal_cluster_awake": "1 while the `cluster` has a process on this host.",
+    "boreal_host_nodes": "Nodes on this host, by `state`: `running`, `asleep`, `failing` (crashes or is damaged) or "
+    "`locked` (lacks its KMS key).",
+    "boreal_host_up": "1 if this host is connected to the fleet's `host` in `region`, and that one is not stopping.",
+    "boreal_clusters": "The fleet's clusters, awake or not, by `kind` (`tenant` or `system`) and `health`: `healthy`, "
+    "`degraded` (lacks a voter), `unavailable` (lacks a quorum) or `locked`.",
+    "boreal_history_differences": "Findings that this host's files have another history than the fleet's.",
+    "boreal_backups_failed": "Clusters whose latest backup by this host has failed.",
+}
+"""The gauges that no node has, with their descriptions."""
 
 
 class ServiceMetrics:
-    """The handler of `/metrics`."""
+    """The handlers. The caller runs `disk`.
 
-    def __init__(self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor) -> None:
+    Args:
+        certificates: Returns `ServerCertificates.expiry_times`.
+    """
+
+    def __init__(
+        self,
+        settings: ServiceSettings,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        monitor: Monitor,
+        certificates: Callable[[], dict[str, float]],
+    ) -> None:
+        reserve_bytes = settings.cluster_config().limits.disk_reserve_bytes
+        self.disk = DiskSpace(settings.directory, None if reserve_bytes < 0 else reserve_bytes)
+        self._monitor = monitor
+        self._certificates = certificates
         self._settings = settings
         self._store = store
         self._supervisor = supervisor
         self._keys = AccessKeys(settings.access_keys_file)
         self._one_at_a_time = asyncio.Lock()
-        self.routes = [web.get("/metrics", self._handle)]
+        self.routes = [web.get("/metrics", self._handle), web.get("/health", _health), web.get("/ready", self._ready)]
+
+    async def _ready(self, _: web.Request) -> web.Response:
+        refusal = self._monitor.refusal()
+        return web.Response(status=503 if refusal else 200, text=f"{refusal or 'ready'}\n")
 
     async def _handle(self, request: web.Request) -> web.Response:
-        """Respond with the metrics of the clusters on which the caller may perform `dsql:GetCluster`."""
         try:
             caller = self._authenticate(request)
         except HttpError as refusal:
@@ -46,18 +81,39 @@ class ServiceMetrics:
             if request.transport is None:  # the client gave up while it waited
                 return web.Response(status=408)
             scrape = _Scrape()
+            if is_operator := caller.may("GetFleet", self._settings.cluster_arn(DEFAULT_ACCOUNT, "*")):
+                scrape.add([*self._of_host(), *await self._monitor.gauges()])
             for cluster in self._store.all():
-                identifier = cluster.identifier
-                if self._is_visible(cluster, caller):
-                    is_awake = self._supervisor.is_awake(identifier)
-                    values = self._supervisor.activity.values(identifier, is_awake=is_awake)
-                    origin = {"cluster": cluster_of(identifier)}
-                    if cluster.membership is not None and cluster.membership.role == "gateway":
-                        origin["gateway"] = cluster.membership.own.name
-                    for (name, labels), value in (values | {(_AWAKE, ()): int(is_awake)}).items():
-                        scrape.add(name, dict(labels, **origin), value)
+                scrape.add(self._of_node(cluster, caller, is_operator))
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
             return web.Response(body=await asyncio.to_thread(generate_latest, scrape), content_type="text/plain")
+
+    def _of_host(self) -> Iterator[Sample]:
+        disk = self.disk
+        yield "boreal_ready", {}, not self._monitor.refusal()
+        yield "boreal_disk_size_bytes", {}, disk.total_bytes
+        yield "boreal_disk_free_bytes", {}, disk.free_bytes
+        yield "boreal_disk_room_bytes", {}, max(disk.room_bytes, 0)
+        yield "boreal_disk_until_full_seconds", {}, math.inf if (left := disk.seconds_until_full) is None else left
+        for setting, expires_at in self._certificates().items():
+            yield "boreal_certificate_expires_timestamp_seconds", {"setting": setting}, expires_at
+        for (name, labels), value in self._supervisor.activity.totals.items():
+            yield name, dict(labels), value
+
+    def _of_node(self, cluster: Cluster, caller: Caller, is_operator: bool) -> Iterator[Sample]:
+        identifier, membership = cluster.identifier, cluster.membership
+        is_awake = self._supervisor.is_awake(identifier)
+        gauges: tuple[str, ...] = GAUGES if is_awake else ()
+        if is_operator and self._supervisor.is_running(identifier):
+            gauges += OPERATOR_GAUGES
+        elif not self._is_visible(cluster, caller):
+            return
+        origin = {"cluster": cluster_of(identifier)}
+        if membership is not None and membership.role != "full":
+            origin[membership.role] = membership.own.name
+        yield "boreal_cluster_awake", origin, is_awake
+        for (name, labels), value in self._supervisor.activity.values(identifier, gauges).items():
+            yield name, dict(labels, **origin), value
 
     def _is_visible(self, cluster: Cluster, caller: Caller) -> bool:
         if cluster.identifier == SYSTEM or (cluster.membership and cluster.membership.role in ("witness", "storage")):
@@ -75,16 +131,20 @@ class ServiceMetrics:
         return Caller(key, request.remote or "", memberships=self._settings.memberships)
 
 
+async def _health(_: web.Request) -> web.Response:
+    return web.Response(text="ok\n")
+
+
 class _Scrape:
     """The samples of one response, as a collector of prometheus_client."""
 
     def __init__(self) -> None:
-        kinds = {_AWAKE: "gauge", **dict.fromkeys(GAUGES, "gauge"), **COUNTERS}
-        self._families = {name: Metric(name, "See docs/guides/monitor.md.", kind) for name, kind in kinds.items()}
+        self._families = {each.name: Metric(each.name, each.help, each.kind) for each in METRICS}
+        self._families |= {name: Metric(name, text, "gauge") for name, text in SERVICE_GAUGES.items()}
 
-    def add(self, name: str, labels: dict[str, str], value: float) -> None:
-        if family := self._families.get(name) or self._families.get(name.rpartition("_")[0]):
-            family.add_sample(name, labels, value)
+    def add(self, samples: Iterable[Sample]) -> None:
+        for name, labels, value in samples:
+            (self._families.get(name) or self._families[name.rpartition("_")[0]]).add_sample(name, labels, value)
 
     def collect(self) -> Iterable[Metric]:
-        return self._families.values()
+        return [each for each in self._families.values() if each.samples]

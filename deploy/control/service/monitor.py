@@ -1,4 +1,4 @@
-"""What the console polls on the API port. Nothing here wakes a cluster, or keeps one awake.
+"""What the console and Prometheus poll on the API port. Nothing here wakes a cluster, or keeps one awake.
 
 The caller has checked the privileges (`named_clusters`). A fleet adds its other hosts (`deploy.control.fleet.monitor`).
 """
@@ -22,6 +22,8 @@ from deploy.server.monitoring.status import NodeStatus
 NODE_SECONDS_MAX = 3.0
 NODE_BYTES_MAX = 2 << 20
 THREADS_MAX = 4
+Sample = tuple[str, dict[str, str], float]
+"""The name, the labels and the value of a time series."""
 
 
 class NodeReport(msgspec.Struct):
@@ -47,6 +49,20 @@ class Monitor:
         backups = self._maintenance.backups
         clusters = [each | {"backup": backups.get(each["identifier"])} for each in listing["clusters"]]
         return listing | {"clusters": clusters}
+
+    def refusal(self) -> str:
+        """Return why a load balancer should avoid this host, or "". Its API port is closed while it starts or stops."""
+        return ""
+
+    async def gauges(self) -> list[Sample]:
+        """Return the operator's samples about nodes and backups. Their number does not depend on the clusters."""
+        supervisor, counts = self._supervisor, dict.fromkeys(("running", "asleep", "failing", "locked"), 0)
+        states = dict.fromkeys(supervisor.failing | self._maintenance.damaged, "failing")
+        states |= dict.fromkeys(supervisor.locked, "locked")
+        for each in self._store.all():
+            counts[states.get(each.identifier, "running" if supervisor.is_running(each.identifier) else "asleep")] += 1
+        found: list[Sample] = [("boreal_host_nodes", {"state": state}, count) for state, count in counts.items()]
+        return found
 
     async def cluster_report(self, peers: list[Cluster]) -> NodeReport:
         """Return the report of the first of these peer clusters that has a working node."""

@@ -67,6 +67,7 @@ class Fleet(Adopter, Protocol):
     calls: Calls
     tables: Tables
     destinations: Destinations
+    monitor: Monitor
     on_certificates: Callable[[], None]
 
     async def join(self) -> None:
@@ -163,7 +164,7 @@ async def _serve(
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
         tables = fleet.tables if fleet else LocalTables(settings.directory)
-        monitor = Monitor(store, supervisor, maintenance)
+        monitor = fleet.monitor if fleet else Monitor(store, supervisor, maintenance)
         calls = (
             fleet.calls
             if fleet
@@ -196,13 +197,13 @@ async def _serve(
         command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
-        routes = ServiceMetrics(settings, store, supervisor).routes
+        metrics = ServiceMetrics(settings, store, supervisor, monitor, lambda: router.certificates.expiry_times)
         services = _aws_services(settings, calls, tables)
         api = await closing.enter_async_context(
-            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes, services)
+            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, metrics.routes, services)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
-        tasks.append(spawn(maintenance.run()))
+        tasks += [spawn(maintenance.run()), spawn(metrics.disk.run())]
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")

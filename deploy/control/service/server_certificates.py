@@ -6,7 +6,7 @@ import ssl
 from pathlib import Path
 
 from deploy.control.service.settings import ServiceSettings
-from deploy.server.certificates import LocalTls, host_names
+from deploy.server.certificates import LocalTls, expiry_time, host_names
 from deploy.server.config import ConfigError
 from frontend.wire.tls import ServerTls, load_server_tls
 
@@ -16,15 +16,18 @@ class ServerCertificates:
 
     Attributes:
         local: The first of these. Its context switches to the second for a client that asks for one of its names.
+        expiry_times: Unix times, by setting or by the name of a local file.
     """
 
     def __init__(self, settings: ServiceSettings, files: LocalTls) -> None:
         self.local = load_server_tls(files.certificate_file, files.key_file)
+        self.expiry_times = {each.name: expiry_time(each) for each in (files.ca_file, files.certificate_file)}
         self._by_name: dict[str, ServerTls] = {}
         certificate, key = settings.tls_certificate_file, settings.tls_key_file
         if certificate or key:
             try:
                 own = load_server_tls(certificate, key or certificate)
+                self.expiry_times["tls_certificate_file"] = expiry_time(Path(certificate))
             except (OSError, ValueError) as error:  # includes ssl.SSLError
                 raise ConfigError(f"tls_certificate_file {certificate}, tls_key_file {key}: {error}") from error
             # Local commands connect to localhost, and trust only the local CA.

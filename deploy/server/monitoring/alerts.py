@@ -1,7 +1,8 @@
 """Prometheus alerting rules, from which `python -m deploy.tools.cli.reference` generates alerts.yml.
 
 The rules cover the conditions that `deploy.server.monitoring.diagnostics` reports for a single node, with the same
-thresholds, and conditions that show only across several nodes or over several minutes.
+thresholds, and conditions that show only across several nodes or over several minutes. The same file serves for the
+hosts of `boreal serve`, which report the metrics of their running nodes with the label `cluster`.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from deploy.server.monitoring.diagnostics import (
 COMMIT_SECONDS_MAX = 1.0
 LOOP_SECONDS_MAX = 0.1
 LAG_SECONDS_MAX = 5.0
+_CLUSTER = "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}"
 
 
 class Alert(NamedTuple):
@@ -176,7 +178,7 @@ ALERTS = (
         "boreal_backup_overdue == 1",
         "5m",
         "warning",
-        "The backup of {{ $labels.instance }} is overdue. Check that `boreal data backup` is still running.",
+        "A backup of {{ $labels.instance }} is overdue. Check `boreal status`, or that `boreal data backup` runs.",
     ),
     Alert(
         "BorealJournalHeld",
@@ -208,6 +210,48 @@ ALERTS = (
             "pg_blocking_pids()."
         ),
     ),
+    Alert(
+        "BorealScrapeFails",
+        "up == 0 and on (job, instance) max_over_time(boreal_disk_size_bytes[1d])",
+        "2m",
+        "critical",
+        "Prometheus cannot scrape {{ $labels.instance }}. Check that it runs, and the credentials of the scrape.",
+    ),
+    Alert(
+        "BorealHostLost",
+        "avg by (job, host, region) (boreal_host_up) <= 0.5",  # a host that is cut off sees all others as lost
+        "1m",
+        "critical",
+        "The fleet cannot reach host {{ $labels.host }} in {{ $labels.region }}. Start it, or drain it.",
+    ),
+    Alert(
+        "BorealClustersUnavailable",
+        'min by (job, kind) (boreal_clusters{health="unavailable"}) > 0',
+        "1m",
+        "critical",
+        "{{ $value }} {{ $labels.kind }} cluster(s) have no quorum. Run `boreal status` for their names.",
+    ),
+    Alert(
+        "BorealClustersDegraded",
+        'max by (job, kind) (boreal_clusters{health="degraded"}) > 0',
+        "15m",
+        "warning",
+        "{{ $value }} {{ $labels.kind }} cluster(s) lack a voter. Run `boreal status` for their names.",
+    ),
+    Alert(
+        "BorealNodesFail",
+        'boreal_host_nodes{state="failing"} > 0',
+        "5m",
+        "warning",
+        "{{ $value }} node(s) on {{ $labels.instance }} keep crashing or are damaged. Its log has the reason.",
+    ),
+    Alert(
+        "BorealHistoriesDiffer",
+        "boreal_history_differences > 0",
+        "1m",
+        "critical",
+        "{{ $labels.instance }} has changes that the fleet lacks. Run `boreal status` for the details.",
+    ),
 )
 
 
@@ -230,6 +274,6 @@ def rules_file() -> str:
             "        labels:",
             f"          severity: {each.severity}",
             "        annotations:",
-            f"          summary: {json.dumps(each.summary)}",
+            f"          summary: {json.dumps(_CLUSTER + each.summary)}",
         ]
     return "\n".join(lines) + "\n"

@@ -40,6 +40,11 @@ def _rate(name: str) -> str:
     return f"rate({name}{CHOSEN}[$__rate_interval])"
 
 
+def _per_instance(operator: str, name: str) -> str:
+    """Combine the series of the nodes on each host of `boreal serve`."""
+    return f"{operator} by (instance) ({_now(name)})"
+
+
 def _durations(histogram: str) -> dict[str, str]:
     """Return the queries for the median and the 99th percentile of a histogram."""
     buckets = f"sum by (instance, le) ({_rate(histogram + '_bucket')})"
@@ -58,7 +63,7 @@ ROWS = {
             "bool_yes_no",
             "Whether each node is serving clients and can commit writes. If one is not, run `boreal status` "
             "for the reason.",
-            {_INSTANCE: _now("boreal_ready")},
+            {_INSTANCE: f"{_now('boreal_ready')} and {_now('boreal_disk_size_bytes')}"},  # without a host's nodes
             "stat",
         ),
         Panel(
@@ -76,21 +81,41 @@ ROWS = {
             "stat",
         ),
     ],
+    "Fleet": [
+        Panel(
+            "Hosts",
+            "percentunit",
+            "The share of the scraped hosts that reach each host. Start or drain a host that none reaches.",
+            {"{{region}} {{host}}": f"avg by (region, host) ({_now('boreal_host_up')})"},
+        ),
+        Panel(
+            "Clusters",
+            "short",
+            "All clusters, awake or not. `boreal status` names those that are degraded or unavailable.",
+            {"{{kind}} {{health}}": f"max by (kind, health) ({_now('boreal_clusters')}) > 0"},
+        ),
+        Panel(
+            "Nodes",
+            "short",
+            "The nodes on each host. Its log says why one is failing. A locked one lacks its KMS key.",
+            {"{{instance}} {{state}}": f"{_now('boreal_host_nodes')} > 0"},
+        ),
+    ],
     "Clients": [
         Panel(
             "Transactions",
             "ops",
             "Transactions per second on each node, including read-only transactions.",
-            {"{{instance}} {{outcome}}": _rate("boreal_transactions_total")},
+            {"{{instance}} {{outcome}}": f"sum by (instance, outcome) ({_rate('boreal_transactions_total')})"},
         ),
         Panel(
             "Sessions",
             "short",
             "Connected sessions. Use pg_stat_activity to find long-running transactions.",
             {
-                _INSTANCE: _now("boreal_sessions"),
-                "{{instance}} in a transaction": _now("boreal_transactions_open"),
-                "{{instance}} waiting for a lock": _now("boreal_lock_waiting"),
+                _INSTANCE: _per_instance("sum", "boreal_sessions"),
+                "{{instance}} in a transaction": _per_instance("sum", "boreal_transactions_open"),
+                "{{instance}} waiting for a lock": _per_instance("sum", "boreal_lock_waiting"),
             },
         ),
         Panel(
@@ -134,7 +159,7 @@ ROWS = {
             "Entries behind",
             "short",
             "How many log entries each member is behind the leader. Only the leader reports this.",
-            {"{{member}}": f"max by (member) ({_now('boreal_member_entries_behind')})"},
+            {"{{cluster}} {{member}}": f"topk(10, {_now('boreal_member_entries_behind')})"},
         ),
         Panel(
             "Unreachable members",
@@ -148,7 +173,7 @@ ROWS = {
             "Feed lag",
             "s",
             "How far each is behind the journal. Reads wait for a storage node that lags. Check its CPU usage.",
-            {_INSTANCE: _now("boreal_feed_lag_seconds")},
+            {_INSTANCE: _per_instance("max", "boreal_feed_lag_seconds")},
         ),
         Panel(
             "Remote reads",
@@ -174,15 +199,17 @@ ROWS = {
             "compaction, can take it above 100%. Forked workers are not included.",
             {_INSTANCE: _rate("process_cpu_seconds_total")},
         ),
-        Panel("Memory", "bytes", "Resident memory.", {_INSTANCE: _now("process_resident_memory_bytes")}),
+        Panel(
+            "Memory", "bytes", "Resident memory.", {_INSTANCE: _per_instance("sum", "process_resident_memory_bytes")}
+        ),
         Panel(
             "Files",
             "bytes",
             "Disk usage. The journal grows with the volume of writes. The tables grow with their live data and "
             "the old row versions kept for `retention_hours`.",
             {
-                "{{instance}} journal": _now("boreal_journal_event_bytes"),
-                "{{instance}} tables": _now("boreal_view_file_bytes"),
+                "{{instance}} journal": _per_instance("sum", "boreal_journal_event_bytes"),
+                "{{instance}} tables": _per_instance("sum", "boreal_view_file_bytes"),
             },
         ),
         Panel(
@@ -248,7 +275,7 @@ def dashboard() -> dict[str, Any]:
         {"name": "datasource", "label": "Prometheus", "type": "datasource", "query": "prometheus"},
         {
             "name": "instance",
-            "label": "Node",
+            "label": "Node or host",
             "type": "query",
             "datasource": DATASOURCE,
             "query": "label_values(boreal_ready, instance)",

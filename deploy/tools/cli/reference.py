@@ -26,6 +26,7 @@ from pathlib import Path
 import click
 import msgspec
 
+from deploy.control.service.metrics import SERVICE_GAUGES
 from deploy.control.service.settings import CLUSTER_DEFAULTS, CLUSTER_TUNABLE, ServiceSettings
 from deploy.server.config import SECTIONS
 from deploy.server.monitoring.alerts import rules_file
@@ -254,6 +255,12 @@ def metrics_page() -> str:
 and counters start at 0 when the node starts. `deploy/server/monitoring/metrics.py` explains how to add a metric.
 
 {_table(("metric", "kind", "labels", "meaning"), rows)}
+
+## Hosts of `boreal serve`
+
+Their [API port](../guides/monitor.md#metrics-of-a-fleet) has these gauges too.
+
+{_table(("metric", "meaning"), [(_code(name), text) for name, text in SERVICE_GAUGES.items()])}
 """
 
 

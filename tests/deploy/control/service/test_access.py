@@ -6,6 +6,7 @@ Method: real clients against one `boreal serve --profile postgres` whose cluster
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import http.client
 import json
@@ -25,6 +26,9 @@ import psycopg
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from deploy.control.service.activity import ClusterActivity
+from deploy.control.service.channel import Activity, Series
+from deploy.control.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKeys
 from loadtest.service import ZONE, Service, wait_until
 from tests.deploy.control.service.aws import refused
@@ -157,11 +161,11 @@ def test_metrics_and_logins_reach_the_service(service: Service, cluster: str) ->
     own, other = keys.all()[0], keys.create("other", account="111111111111")
     wait_until(lambda: f'boreal_cluster_awake{{cluster="{cluster}"}} 0' in scrape(service, own.id, own.secret)[1])
     families = text_string_to_metric_families(scrape(service, own.id, own.secret)[1])
-    samples = [sample for family in families for sample in family.samples if sample.labels["cluster"] == cluster]
+    samples = [sample for family in families for sample in family.samples if sample.labels.get("cluster") == cluster]
     assert [sample.value for sample in samples if "22012" in sample.labels.values()] == [2]
     assert cluster not in service.awake()
     status, text = scrape(service, other.id, other.secret)
-    assert (status, "cluster=" in text) == (200, False)
+    assert (status, text) == (200, "")
     keys.revoke(other.id)
     for key_id, secret in ((own.id, other.secret), (other.id, other.secret), (other.id, "")):
         assert scrape(service, key_id, secret)[0] == 401
@@ -172,6 +176,27 @@ def test_metrics_and_logins_reach_the_service(service: Service, cluster: str) ->
         (PUBLIC, "AccessDenied", None),
         *[(PRIVATE, None, {"arn": own.principal})] * 2,
     ]
+
+
+def test_a_host_has_health_checks_and_metrics_for_its_operator(service: Service, cluster: str) -> None:
+    for path in ("/health", "/ready"):
+        with closing(http.client.HTTPConnection(PUBLIC, service.api_port)) as connection:
+            connection.request("GET", path)
+            assert connection.getresponse().status == 200
+    key = AccessKeys(service.data / "access-keys.json").create("prometheus", actions=["dsql:GetFleet"])
+    with service.connect(cluster) as session, session.transaction():
+        wait_until(lambda: f'boreal_ready{{cluster="{cluster}"}} 1' in scrape(service, key.id, key.secret)[1])
+    wait_until(lambda: cluster not in scrape(service, key.id, key.secret)[1])
+    assert "\nboreal_disk_room_bytes " in scrape(service, key.id, key.secret)[1]
+
+
+def test_a_cluster_cannot_invent_series(tmp_path: Path) -> None:
+    valid: Series = ("boreal_loop_wait_seconds_bucket", (("le", "+Inf"),))
+    forged = [("boreal_host_up", ()), (valid[0], (("le", "7"),)), ("boreal_sessions", (("__name__", "up"),))]
+    samples = [(valid, float("nan")), (valid, -5.0), *[(each, 1.0) for each in (valid, *forged)]]
+    activity = ClusterActivity(ServiceSettings(data_directory=str(tmp_path)))
+    asyncio.run(activity.record("a", Activity([], samples, samples)))
+    assert (activity.totals, activity.values("a", ("boreal_host_up", "boreal_sessions"))) == ({valid: 1}, {})
 
 
 @pytest.mark.release

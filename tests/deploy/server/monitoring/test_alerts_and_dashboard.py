@@ -1,8 +1,7 @@
-"""The shipped Prometheus alerts and Grafana dashboard are valid and use only metrics that the node exports.
+"""The shipped Prometheus alerts and Grafana dashboard are valid and use only metrics that Boreal exports.
 
 Method: PromQL is parsed with Greptime's parser. The dashboard is round-tripped through Grafana's own model, which drops
-any field that it does not know. With Debian's `prometheus` package, `promtool check rules
-deploy/server/monitoring/alerts.yml` validates the rules as well.
+any field that it does not know. tests/deploy/control/fleet/test_monitoring.py runs a real Prometheus.
 """
 
 from __future__ import annotations
@@ -18,6 +17,7 @@ from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 from promql_parser import Expr, VectorSelector, parse, walk
 
+from deploy.control.service.metrics import SERVICE_GAUGES
 from deploy.server.monitoring.alerts import ALERTS
 from deploy.server.monitoring.dashboard import dashboard, dashboard_file
 from deploy.server.monitoring.metrics import METRICS
@@ -50,7 +50,7 @@ QUERIES += [(panel["title"], target["expr"]) for panel in panels() for target in
 def test_queries_use_only_existing_metrics(name: str, expression: str) -> None:
     asked = selectors(expression)
     assert asked
-    assert {selector.name for selector in asked} <= SERIES.keys()
+    assert {selector.name for selector in asked} <= {*SERIES, *SERVICE_GAUGES, "up"}
 
 
 def test_names_are_unique() -> None:

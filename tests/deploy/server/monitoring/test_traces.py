@@ -21,6 +21,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span
 from deploy.control.service.isolation import public_environment
 from deploy.server.node.process import load_tracing
 from loadtest.service import wait_until
+from tests.cluster.test_full_disk import metric
 from tests.server import Server
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -129,7 +130,7 @@ def test_comments_add_no_plans(server: Server) -> None:
         for _ in range(3):
             session.execute(f"SELECT v FROM t WHERE k = 1 {Trace().comment}")
             session.execute(f"SELECT v FROM t WHERE k = %s {Trace().comment}", [1])
-            counts.add(server.metric("boreal_cached_plans"))
+            counts.add(metric(server, "boreal_cached_plans"))
     assert len(counts) == 1
 
 
