@@ -57,7 +57,7 @@ class ServiceMetrics:
         monitor: Monitor,
         certificates: Callable[[], dict[str, float]],
     ) -> None:
-        reserve_bytes = settings.cluster_config().limits.disk_reserve_bytes
+        reserve_bytes = settings.cluster_config().retention.disk_reserve_bytes
         self.disk = DiskSpace(settings.directory, None if reserve_bytes < 0 else reserve_bytes)
         self._monitor = monitor
         self._certificates = certificates
