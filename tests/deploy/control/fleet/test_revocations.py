@@ -8,8 +8,9 @@ import fcntl
 import json
 import os
 import resource
+import time
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import psycopg
 import pytest
@@ -23,9 +24,35 @@ from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.settings import ServiceSettings
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import refused
+from tests.deploy.control.service.test_revoked_sessions import wait_for_revocation
+from tests.deploy.server.monitoring.test_traces import Trace, collecting
 
 pytestmark = pytest.mark.timeout(900)
 DENY = json.dumps({"Statement": {"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnect*", "Resource": "*"}})
+
+
+@pytest.mark.release
+def test_sessions_are_traced_and_revoked_in_every_region(tmp_path: Path) -> None:
+    with (
+        collecting() as variables,
+        patch.dict(os.environ, variables),
+        Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=1) as fleet,
+    ):
+        (east, ohio), key, trace = fleet.pair(), fleet.services[0].new_key(), Trace()
+        until(lambda: all(each.keys.find(key.id) for each in fleet.services.values()))
+        fleet.run(2, ohio, f"CREATE TABLE t (k int PRIMARY KEY) {trace.comment}")
+        until(lambda: any("journal commit" in waits for _, waits in trace.statements()))
+        revoked = [fleet.connect(number, each, key=key) for number in fleet.services for each in (east, ohio)]
+        with fleet.connect(2, ohio) as denied, fleet.connect(2, east) as kept:
+            time.sleep(5)  # the members pause
+            fleet.services[2].keys.revoke(key.id)
+            revoked_at = time.monotonic()
+            for each in revoked:
+                wait_for_revocation(each)
+            print(f"6 direct and relayed sessions ended within {time.monotonic() - revoked_at:.1f} s")
+            fleet.client(OHIO).put_cluster_policy(identifier=ohio["identifier"], policy=DENY)
+            wait_for_revocation(denied)
+            kept.execute("BEGIN; ROLLBACK")
 
 
 @pytest.mark.release

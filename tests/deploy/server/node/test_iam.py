@@ -262,6 +262,16 @@ def test_revocation_ends_streams_and_sessions(server: Server) -> None:
             session.execute("SELECT pg_sleep(1000)")
 
 
+@pytest.mark.release
+def test_revocation_ends_the_sessions_of_a_gateway(tmp_path: Path) -> None:
+    node = Server(tmp_path, profile="dsql")
+    node.become_gateway()
+    with node, connect(node, "admin", sign(key := new_key(node))) as session:
+        command("access-key", "revoke", key.id, "--data", node.data)
+        with pytest.raises(psycopg.errors.InvalidAuthorizationSpecification):
+            session.execute("SELECT pg_sleep(1000)")
+
+
 def test_a_session_shows_its_principal_and_ends_with_its_mapping(server: Server) -> None:
     execute(server, f"CREATE ROLE brief LOGIN; AWS IAM GRANT brief TO '{MONA}'")
     with connect(server, "admin", sign()) as admin, connect(server, "brief", sign(new_key(server), admin=False)) as own:
