@@ -49,6 +49,9 @@ FORMAT_VERSION = 1
 RELATION_BYTES = 4
 """Length of the relation prefix of every key. Bulk transactions are checked for conflicts by this prefix."""
 
+OVER_QUOTA = "the account has reached its storage quota"
+"""The reason of a DISK_FULL verdict that a quota has caused."""
+
 FIRST_TABLE = (1000).to_bytes(RELATION_BYTES)
 """Lower prefixes belong to system relations such as the catalog. All transactions share those relations, so even bulk
 transactions are checked per key in them.

@@ -20,8 +20,8 @@ DELAY_SECONDS_MIN = 0.01
 DELAY_SECONDS_MAX = 10.0
 
 
-def require_free(place: Path | int, size_bytes: int) -> None:
-    """Raise OSError (ENOSPC) unless this much is free on the file system of a path or a file descriptor."""
+def require_free(place: Path, size_bytes: int) -> None:
+    """Raise OSError (ENOSPC) unless this much is free on the file system of a path."""
     found = os.statvfs(place)
     if found.f_bavail * found.f_frsize < size_bytes and found.f_blocks:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -91,6 +91,7 @@ async def send_backlog(
     if passed.position == follower.position:
         return None  # The worker could not proceed. The node reads the same event and reports any error.
     follower.skip_to(passed.position)
+    tail.streamed_bytes += passed.byte_count
     return passed
 
 

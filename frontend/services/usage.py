@@ -119,17 +119,6 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(_Record).decode
 
 
-def read_saved(directory: Path) -> Iterator[tuple[int, dict[Account, Totals], dict[str, int]]]:
-    """Yield (hour since the Unix epoch, work, bytes by database) from the files of a node, which need not be running.
-
-    Raises:
-        OSError, msgspec.DecodeError: A file cannot be read.
-    """
-    for file in directory.glob("[0-9]*"):
-        record = _decode(file.read_bytes())
-        yield int(file.name), record.rows, record.stored
-
-
 class _Source:
     """The account of a meter, and how much of the meter has been collected.
 

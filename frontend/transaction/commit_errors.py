@@ -8,7 +8,7 @@ from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError, truncated
 from frontend.evaluation.context import output_context
 from frontend.types.registry import type_by_oid
-from journal.event import Outcome, Verdict
+from journal.event import OVER_QUOTA, Outcome, Verdict
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index, Table
 from storage.encoding import keys
@@ -120,6 +120,13 @@ def refusal(verdict: Verdict) -> SqlError:
             "53100",
             f"could not commit the transaction: {NO_ROOM_FOR_RANGE}",
             hint="Add a storage node, or write less in one transaction. `boreal status` shows each node's free space.",
+        )
+    if outcome == Outcome.DISK_FULL and verdict.reason == OVER_QUOTA:
+        return SqlError(
+            "53100",
+            f"could not commit the transaction: {OVER_QUOTA}",
+            detail="The quota limits the size of the account's tables, and their disk space including history.",
+            hint="Use DELETE, TRUNCATE or DROP, delete a cluster, or ask the operator to run `boreal fleet quota`.",
         )
     if outcome == Outcome.DISK_FULL:
         return SqlError(

@@ -23,7 +23,17 @@ from itertools import chain
 
 from journal.adjudication.state_machine import StateMachine
 from journal.clock import HybridClock
-from journal.event import FIRST_TABLE, Fragment, Outcome, Proposal, Verdict, decode_entry, decode_writes, encode_block
+from journal.event import (
+    FIRST_TABLE,
+    OVER_QUOTA,
+    Fragment,
+    Outcome,
+    Proposal,
+    Verdict,
+    decode_entry,
+    decode_writes,
+    encode_block,
+)
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.proposals.fairness import Fairness
@@ -39,6 +49,7 @@ from journal.settings import ReplicaSettings
 logger = logging.getLogger(__name__)
 
 _NO_ROOM = Verdict(Outcome.DISK_FULL, reason="only the reserve of disk space is left")
+_OVER_QUOTA = Verdict(Outcome.DISK_FULL, reason=OVER_QUOTA)
 
 
 class ProposalQueue:
@@ -242,16 +253,19 @@ class ProposalQueue:
 
     def _refuse_what_does_not_fit(self) -> None:
         """Measure the free disk space, and refuse the queued items for which there is too little."""
-        self._space.refresh(leads=True)
+        space = self._space
+        space.refresh(leads=True)
+        spare_bytes = space.spare_bytes
         for _ in range(len(self.waiting)):
             each = self.waiting.popleft()
-            if self._fits(each):
+            if self._fits(each, spare_bytes):
                 self.waiting.append(each)
+                spare_bytes -= len(each.data)
                 continue
             self.bytes_count -= len(each.data)
-            self._reject(each, _NO_ROOM)
+            self._reject(each, _OVER_QUOTA if space.quota_bytes <= 0 else _NO_ROOM)
 
-    def _fits(self, item: Waiting) -> bool:
+    def _fits(self, item: Waiting, spare_bytes: int) -> bool:
         space = self._space
         if item.proposal is not None:
             if space.left_bytes > 0:
@@ -259,12 +273,13 @@ class ProposalQueue:
             writes = item.proposal.writes
         else:
             # Large transactions take as much space again when they commit, and stop early enough for others to go on.
-            if item.late is not None or space.left_bytes > 2 * self._machine.staging.bytes_count:
+            has_room = space.left_bytes > 0 and space.disk_bytes > 2 * self._machine.staging.bytes_count
+            if item.late is not None or has_room or not isinstance(content := decode_entry(item.data), Fragment):
                 return True
-            content = decode_entry(item.data)
-            writes = decode_writes(content.packed) if isinstance(content, Fragment) else []
-        values = [value for key, value, _ in writes if key >= FIRST_TABLE]
-        return not values or (space.allows_deletes and not any(values))
+            writes = decode_writes(content.packed)
+        if values := [value for key, value, _ in writes if key >= FIRST_TABLE]:
+            return space.allows_deletes and not any(values) and len(item.data) <= spare_bytes
+        return sum([len(value) for _, value, _ in writes]) <= spare_bytes
 
     def _has_space(self) -> bool:
         """Reserve disk space for the next entry in the Raft log and the event log; return False if that fails.

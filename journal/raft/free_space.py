@@ -10,6 +10,8 @@ A member's *room* is its free space beyond its reserve. Members report it in the
 
 A paused member drops Raft messages and fetches no events, as in a network partition, but still reports its room.
 
+A journal that shares its disks may also have a *quota*. It stops the same proposals, but makes no member unready.
+
 Hot path: the leader subtracts each entry from `left_bytes`, and measures nothing until that is used up.
 """
 
@@ -39,7 +41,8 @@ class FreeSpace:
         measure: Returns this member's room in bytes, which is negative while it uses its reserve.
         reserve_bytes: The size of this member's reserve.
         voters: Returns the names of the voting members.
-        left_bytes: How much more a quorum can store, as of the last `refresh`, less what was ordered since.
+        disk_bytes: How much more a quorum can store, as of the last `refresh`.
+        left_bytes: The same within the quota, less what was ordered since.
     """
 
     def __init__(self, own: str, monotonic: Callable[[], float]) -> None:
@@ -51,7 +54,24 @@ class FreeSpace:
         self.voters: Callable[[], Collection[str]] = lambda: (own,)
         self.reserve_bytes = 0
         self.left_bytes = self._granted_bytes = self._own_bytes = self._quorum_bytes = UNLIMITED
+        self.disk_bytes = self._quota_end = self._spare_end = UNLIMITED
         self._knows_quorum = False
+
+    def set_quota(self, room_bytes: int, spare_bytes: int) -> None:
+        """Limit the disk space that the next proposals may take: those that add rows, and all of them."""
+        self._spent_bytes = self._spent()
+        self._quota_end, self._spare_end = self._spent_bytes + room_bytes, self._spent_bytes + spare_bytes
+        self.left_bytes = self._granted_bytes = min(self.left_bytes, room_bytes)
+
+    @property
+    def quota_bytes(self) -> int:
+        """Return what is left of the first limit of `set_quota`."""
+        return self._quota_end - self._spent()
+
+    @property
+    def spare_bytes(self) -> int:
+        """Return what is left of the second limit of `set_quota`."""
+        return self._spare_end - self._spent()
 
     def record(self, name: str, room_bytes: int) -> None:
         """Record the room that a member reported."""
@@ -70,8 +90,9 @@ class FreeSpace:
         return report.room_bytes - (self._spent() - report.spent_bytes)
 
     def least_room_bytes(self) -> int:
-        """Return the room of the fullest member that has reported, including this one."""
-        return min(room for room in map(self.room_bytes, (self._own, *self._reports)) if room is not None)
+        """Return the room of the fullest member that has reported, including this one, within the quota."""
+        rooms = (self.quota_bytes, *map(self.room_bytes, (self._own, *self._reports)))
+        return min(room for room in rooms if room is not None)
 
     def is_full(self, name: str) -> bool:
         """Check whether a member is known to have no room."""
@@ -87,19 +108,19 @@ class FreeSpace:
         self._knows_quorum = len(quorum) > len(voters) // 2
         self._quorum_bytes = min(quorum, default=UNLIMITED)
         # A leader cannot pause, so it stops where another member would.
-        left = min(self._quorum_bytes, self._own_bytes + self.reserve_bytes // 2 if leads else UNLIMITED)
+        self.disk_bytes = min(self._quorum_bytes, self._own_bytes + self.reserve_bytes // 2 if leads else UNLIMITED)
         self._spent_bytes = self._spent()
-        self.left_bytes = self._granted_bytes = left
+        self.left_bytes = self._granted_bytes = min(self.disk_bytes, self._quota_end - self._spent_bytes)
 
     @property
     def refuses_writes(self) -> bool:
         """Check whether the last `refresh` found too little room for proposals that add data."""
-        return self._granted_bytes <= 0
+        return self.disk_bytes <= 0
 
     @property
     def allows_deletes(self) -> bool:
         """Check whether there is room for deleting rows, which takes space before it frees any."""
-        return min(self.left_bytes, self._own_bytes) > -self.reserve_bytes // 2
+        return min(self.disk_bytes, self._own_bytes) > -self.reserve_bytes // 2
 
     @property
     def must_pause(self) -> bool:

@@ -68,6 +68,7 @@ class Overflow:
 
     def __init__(self, directory: Path, bytes_max: int, memory_bytes_max: int, free_bytes_min: int = 0) -> None:
         self.free_bytes_min = free_bytes_min
+        self.quota_free_bytes_min = 0  # the same according to a quota, which changes while the node runs
         self.memory_bytes_max = min(memory_bytes_max, bytes_max)
         self.bytes_max = bytes_max
         self._directory = directory
@@ -83,8 +84,8 @@ class Overflow:
 
     def require_room(self, size_bytes: int = 0) -> None:
         """Raise OSError if spilling this much more would leave less than `free_bytes_min`."""
-        if self.free_bytes_min:
-            require_free(self._directory.parent, self.free_bytes_min + size_bytes)
+        if free_bytes_min := max(self.free_bytes_min, self.quota_free_bytes_min):
+            require_free(self._directory.parent, free_bytes_min + size_bytes)
 
     def new_file(self) -> IO[bytes]:
         """Create an anonymous temporary file that is deleted when it is closed. Raises OSError."""

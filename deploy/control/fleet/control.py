@@ -28,6 +28,7 @@ from pg8000.native import Connection
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.state import DIGEST_KEY, PAGE_ROWS, Changes, Digest, Row, State
 from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.tables import Record, Table
 from deploy.server.admin.api import read_control_file
@@ -82,7 +83,8 @@ class Control:
         differs_from: A host whose copy contradicts this one, until the system cluster has decided; otherwise "".
     """
 
-    def __init__(self, state: State, links: Links, tasks: Tasks, system_data: Path) -> None:
+    def __init__(self, state: State, links: Links, tasks: Tasks, system_data: Path, accounts: Accounts) -> None:
+        self._accounts = accounts
         self.state = state
         self.on_rows: list[Callable[[Sequence[Row]], None]] = []
         self.is_outdated = False
@@ -142,10 +144,14 @@ class Control:
 
     @contextlib.asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
-        """Keep this host's transactions from conflicting, but let none that waits for a KMS delay the others."""
-        await self._writing.acquire()
+        """Keep this host's transactions from conflicting, but let none that waits for a KMS delay the others.
+
+        Only one transaction of each account waits for the host's lock, so the accounts take turns.
+        """
         with contextlib.ExitStack() as turn:
-            turn.callback(self._writing.release)
+            for lock in (self._accounts.change_queue(), self._writing):
+                await lock.acquire()
+                turn.callback(lock.release)
             turn.callback(asyncio.get_running_loop().call_later(TURN_SECONDS_MAX, turn.close).cancel)
             yield
 
@@ -153,6 +159,8 @@ class Control:
         """Commit the changes of the function that `transact` is running, and apply them to the copy."""
         if changes:
             host, rows = self._server, self.state.encode(_base.get() + 1, changes)
+            if all(row.body for row in rows):  # a deletion is never throttled
+                self._accounts.charge_change(sum(len(row.body) for row in rows))
             rows.append(Row(rows[0].version, DIGEST_KEY, str(self.state.digest.value_with(rows))))
             is_committed, version = await self._links.call(host, _COMMIT, (_base.get(), rows))
             if not is_committed:

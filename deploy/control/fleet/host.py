@@ -32,10 +32,13 @@ from deploy.control.fleet.set_aside import SetAside
 from deploy.control.fleet.state import Changes, Host, State
 from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
+from deploy.control.fleet.usage_exchange import exchange_usage
+from deploy.control.service.administration import Override
 from deploy.control.service.api import Calls
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.metering import Metering
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
@@ -61,6 +64,7 @@ JOIN_WARNING_SECONDS = 15.0
 _LISTED_MAX = 3
 _WARNINGS = Kind[bool, list[str]]("warnings")
 _DIFFERENCES = Kind[bool, list[str]]("differences")
+_FULL_DISK = Kind[bool, str]("full disk")
 _IS_READY = Kind[bool, bool]("is ready")
 
 
@@ -103,8 +107,11 @@ class FleetHost:
         self._tasks = tasks
         presence = Presence(own.name, (own.address, own.port), shared_settings(settings), state.version)
         links = self._links = Links(presence, contexts, tasks, _network(settings, tasks))
-        control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
+        control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
         self.tables: Tables = control
+        store.accounts.clusters = state.clusters
+        self.metering = Metering(settings, store, supervisor, lifecycle, control)
+        exchange_usage(state, links, self.metering)
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle)
         orders = MemberOrders(state, links, store)
         self._repair = Repair(settings, control, links, tasks, store, supervisor, orders)
@@ -116,6 +123,7 @@ class FleetHost:
         )
         self._registry = Registry(settings, control, links, store, loads, monitor)
         self.calls: Calls = self._registry
+        self.override: Override = self._registry.override
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
         relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, contexts[1])
@@ -129,6 +137,7 @@ class FleetHost:
         links.serve(PUBLISH, self._publish_now)
         links.serve(_WARNINGS, self._warnings)
         links.serve(_DIFFERENCES, self._differences)
+        links.serve(_FULL_DISK, lambda _: self.metering.full_disk())
         links.serve(_IS_READY, self._is_ready)
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
         control.on_rows.append(lambda _: self._connect())
@@ -237,7 +246,7 @@ class FleetHost:
                 f"the files of {len(kept)} removed member(s) cannot be compared with their clusters, such as "
                 f"{kept[0]}; delete them unless hosts have run from old disk images"
             )
-        return self._maintenance.warnings + keys
+        return self._maintenance.warnings + keys + self.metering.warnings()
 
     async def _differences(self, _: bool) -> list[str]:
         found = [f"{each} has changes that the fleet has lost" for each in self._state.all_set_aside()]
@@ -248,7 +257,8 @@ class FleetHost:
         return [f"host {self._own.name}: {each}. {HistoryDiffers.next_step}" for each in found]
 
     async def _own_problems(self) -> list[str]:
-        return [f"host {self._own.name}: {each}" for each in await self._warnings(True)] + await self._differences(True)
+        found = filter(None, [await self.metering.full_disk(), *await self._warnings(True)])
+        return [f"host {self._own.name}: {each}" for each in found] + await self._differences(True)
 
     async def _is_ready(self, _: bool) -> bool:
         """Check whether all nodes on this host have caught up, and those that should run have a quorum."""
@@ -266,7 +276,10 @@ class FleetHost:
 
     async def _host_status(self, host: Host, problems: list[str]) -> HostStatus:
         status = HostStatus(host, "up", self._state.node_counts[host.name])
+        full_disk = ""
         try:
+            if full_disk := await self._links.call(host.name, _FULL_DISK, True):
+                problems.append(f"host {host.name}: {full_disk}")
             has_caught_up = await self._links.call(host.name, _IS_READY, True)
             status.warnings = await self._links.call(host.name, _WARNINGS, True)
             problems += await self._links.call(host.name, _DIFFERENCES, True)
@@ -274,9 +287,9 @@ class FleetHost:
             has_caught_up = False
         if (presence := self._links.present.get(host.name)) is None:
             status.state = "lost" if host.name in self._repair.lost else "silent"
-        elif presence.is_stopping or not has_caught_up:
+        elif presence.is_stopping or not (has_caught_up or full_disk):
             status.state = "stopping" if presence.is_stopping else "starting"
-        elif not presence.has_space or status.node_count >= host.nodes_max:
+        elif full_disk or not presence.has_space or status.node_count >= host.nodes_max:
             status.state = "full"
         return status
 

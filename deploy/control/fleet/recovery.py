@@ -9,6 +9,7 @@ from deploy.control.fleet.identity import found, host_contexts, read_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.state import State
 from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
 
@@ -28,7 +29,7 @@ async def recover(settings: ServiceSettings) -> None:
         links = Links(presence, host_contexts(settings.directory, key), tasks)
         closing.push_async_callback(tasks.close)
         closing.push_async_callback(links.endpoint.close)
-        control = Control(state, links, tasks, settings.directory)
+        control = Control(state, links, tasks, settings.directory, Accounts(settings, state.clusters))
         control.on_rows.append(lambda _: links.connect_to(known_addresses(settings, state)))
         links.connect_to(known_addresses(settings, state))
         with contextlib.suppress(Unavailable):  # meanwhile, the copy catches up with the hosts that answer

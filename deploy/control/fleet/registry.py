@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
@@ -17,10 +18,10 @@ from deploy.control.fleet.placement import Capacity, choose, new_placement, with
 from deploy.control.fleet.state import Changes, Placement, Slot
 from deploy.control.service import model
 from deploy.control.service.clusters import Cluster, ClusterStore, new_identifier
-from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.model import ApiError, invalid, over_quota
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import Condition, NamedClusters
-from deploy.control.service.operations import Caller, Operations, Response, over_quota
+from deploy.control.service.operations import Caller, Operations, Response
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Kind
 
@@ -53,6 +54,7 @@ class Registry:
         loads: Loads,
         monitor: Monitor,
     ) -> None:
+        self.accounts = store.accounts
         self._settings = settings
         self._control = control
         self._state = control.state
@@ -61,6 +63,7 @@ class Registry:
         self._loads = loads
         operations_in = functools.cache(lambda region: Operations(replace(settings, region=region), self, None))
         self._operations = NamedClusters(settings, self, self, operations_in, monitor)
+        self._operations_in = operations_in
         links.serve(_ASLEEP, store.asleep_seconds)
 
     @property
@@ -83,12 +86,21 @@ class Registry:
             with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
                 await self._control.refresh()
             return await run()
+        self._operations_in(caller.region).precheck(request, caller)
         try:
-            response = await self._control.transact(run)
+            with self.accounts.acting_for(caller.key.account):
+                response = await self._control.transact(run)
         except Unavailable as error:
             raise ApiError("InternalServerException", f"{error}; try again with the same clientToken") from error
         await self._control.spread()
         return response
+
+    async def override(self, identifier: str, change: Callable[[Cluster], Cluster]) -> Cluster:
+        """Carry out `Operations.override` in a transaction. Raise ApiError or Unavailable."""
+        operations = self._operations_in(self._settings.region)
+        new = await self._control.transact(lambda: operations.override(identifier, change))
+        await self._control.spread()
+        return new
 
     def client_addresses(self, region: str) -> list[tuple[str, int]]:
         """Return where clients reach the hosts of a region, starting with one in each zone. Draining ones come last."""
@@ -147,8 +159,9 @@ class Registry:
             changes = self._place(list(map(self._with_key_of_source, clusters)), slots)
         else:
             for peer in filter(None, map(self.get, cluster.peers)):
-                if peer.owner_verifier != cluster.owner_verifier:
-                    changes["cluster", peer.identifier] = replace(peer, owner_verifier=cluster.owner_verifier)
+                new = replace(peer, owner_verifier=cluster.owner_verifier, is_suspended=cluster.is_suspended)
+                if new != peer:
+                    changes["cluster", peer.identifier] = new
         await self._control.commit(changes)
 
     def _with_key_of_source(self, cluster: Cluster) -> Cluster:

@@ -15,6 +15,7 @@ import math
 import random
 import socket
 import ssl
+import time
 from collections.abc import Callable, Iterator
 
 import msgspec
@@ -25,7 +26,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Node, State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import BUSY_SHARES, Client
-from deploy.control.service.clusters import Cluster, ClusterStore, peer_endpoint
+from deploy.control.service.clusters import Cluster, ClusterStore, cluster_of, peer_endpoint
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor, not_active
 from deploy.server.node.file_limits import descriptor_limit
@@ -64,6 +65,7 @@ class Relay:
         tls: ssl.SSLContext,
     ) -> None:
         self.caught_up = asyncio.Event()
+        self.accounts = store.accounts
         self._settings = settings
         self._state = state
         self._links = links
@@ -108,6 +110,7 @@ class Relay:
         if (move := message.move) is not None:  # it waits for its own region, because it would not return from another
             nodes = [node for node in nodes if node.slot.cluster == identifier]
             nodes.sort(key=lambda node: node.number != move.target)
+        deadline = time.monotonic() + self._settings.wake_seconds_max
         for node in nodes:
             sent = message if node.slot.cluster == identifier else self._from_peer(cluster, message)
             try:
@@ -117,6 +120,8 @@ class Relay:
                     continue
                 return
             except SqlError as error:
+                if error.sqlstate == "53300" and time.monotonic() >= deadline:
+                    raise
                 refusal = error
         raise refusal
 
@@ -143,7 +148,7 @@ class Relay:
             frame = await asyncio.wait_for(read_frame(reader), self._settings.wake_seconds_max)
             host, identifier, message = msgspec.msgpack.decode(frame, type=tuple[str, str, Client])
             try:
-                with self._counted(writer, host):
+                with self._counted(writer, host, identifier):
                     await asyncio.wait_for(self.caught_up.wait(), self._settings.wake_seconds_max)
                     await self._supervisor.hand_over(identifier, there, message)
                     there.close()
@@ -205,7 +210,7 @@ class Relay:
                             )
                     closing.callback(writer.close)
                     closing.enter_context(self._watched(node, writer.transport.abort))
-                    closing.enter_context(self._counted(writer, host.name))
+                    closing.enter_context(self._counted(writer, host.name, node.identifier))
                     write_frame(writer, msgspec.msgpack.encode((self._links.name, node.identifier, message)))
                     if refusal := await read_frame(reader):
                         sqlstate, text, hint = msgspec.msgpack.decode(refusal)
@@ -220,15 +225,17 @@ class Relay:
         return True
 
     @contextlib.contextmanager
-    def _counted(self, writer: asyncio.StreamWriter, host: str) -> Iterator[None]:
+    def _counted(self, writer: asyncio.StreamWriter, host: str, identifier: str) -> Iterator[None]:
         if len(self._hosts) >= self._count_max:
             hint = "Try again later, or raise the service's limit on open files."
             raise SqlError("53300", "unable to accept connection, the host relays too many connections", hint=hint)
+        release = self.accounts.take_connection("relayed connections", self._count_max, cluster_of(identifier))
         self._hosts[writer] = host
         try:
             yield
         finally:
             del self._hosts[writer]
+            release()
 
     @contextlib.contextmanager
     def _watched(self, node: Node, end: Callable[[], None]) -> Iterator[None]:

@@ -23,6 +23,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.audit import AuditLog, Entry, Identity
 from deploy.control.service.console import ServiceConsole
 from deploy.control.service.model import (
@@ -98,7 +99,7 @@ async def serve_api(
     Yield the connections, whose `tls` can be replaced. Leave the context before the supervisor stops.
     """
     connections = HttpConnections(tls, CONNECTIONS_MAX)
-    handler = _Handler(settings, operations)
+    handler = _Handler(settings, operations, supervisor.accounts)
     application = web.Application(client_max_size=BODY_BYTES_MAX)
     connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
@@ -134,12 +135,12 @@ async def _ready(destinations: Destinations, request: web.Request) -> web.Respon
 
 
 class _Handler:
-    def __init__(self, settings: ServiceSettings, operations: Calls) -> None:
+    def __init__(self, settings: ServiceSettings, operations: Calls, accounts: Accounts) -> None:
         self._settings = settings
         self._operations = operations
         self._keys = AccessKeys(settings.access_keys_file)
         self._audit = AuditLog(settings.directory, settings.audit_bytes_max)
-        self._call_count = 0
+        self._accounts = accounts
         self._minute, self._polls = 0.0, set[bytes]()
         self._turn = asyncio.Lock()
 
@@ -197,17 +198,12 @@ class _Handler:
         # The signature takes a plus sign literally, unlike a form.
         query = parse_qsl(request.raw_path.partition("?")[2].replace("+", "%2B"), keep_blank_values=True)
         entry.request_parameters = decoded = decode_request(service.operations[name], request.match_info, query, body)
-        if self._call_count >= CALLS_MAX:
-            raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
-        self._call_count += 1
-        try:
+        with self._accounts.calling(key.account, CALLS_MAX):
             async with self._turn:  # one call starts per iteration, or hundreds of large policies would stall routing
                 await asyncio.sleep(0)
             return await service.call(
                 decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships)
             )
-        finally:
-            self._call_count -= 1
 
 
 def _as_api_error(error: Exception, entry: Entry) -> ApiError:

@@ -22,6 +22,7 @@ from frontend.wire.handover import Client as Client
 from frontend.wire.handover import Move as Move
 from frontend.wire.handover import PeerEndpoint
 from journal.configuration import MEMBERS_MAX
+from journal.raft.free_space import UNLIMITED
 from journal.settings import AppliedBy
 
 BUSY_SHARES = (0.3, 0.7)
@@ -31,7 +32,37 @@ MOVES_MAX = 16
 Demand = Literal["starting", "active", "ending", "none"]
 Time = Annotated[float, msgspec.Meta(ge=0)]  # which excludes NaN
 Label = Annotated[str, msgspec.Meta(max_length=200)]
+_Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 54)]
+_Dpus = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 MESSAGE_BYTES_MAX = 16 << 20
+
+
+class Limits(msgspec.Struct, frozen=True):
+    """What the quotas of its account leave to a node.
+
+    Attributes:
+        size_bytes: The logical size that its tables may have.
+        room_bytes, spare_bytes: The further disk space for new rows, and for anything, such as deletions and sorts.
+    """
+
+    size_bytes: int = UNLIMITED
+    room_bytes: int = UNLIMITED
+    spare_bytes: int = UNLIMITED
+    connections: int = UNLIMITED
+
+
+class Metered(msgspec.Struct, frozen=True):
+    """What a SQL node uses.
+
+    Attributes:
+        size: A member's latest commit timestamp (µs) and the logical size of its tables, if those have changed.
+        work: The DPUs since its previous message, in the order of `bills.KINDS`.
+    """
+
+    size: tuple[_Count, _Count] | None = None
+    connection_count: _Count = 0
+    temporary_bytes: _Count = 0
+    work: Annotated[tuple[_Dpus, ...], msgspec.Meta(min_length=5, max_length=5)] = (0.0,) * 5
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -54,6 +85,7 @@ class Start(msgspec.Struct, frozen=True):
     confinement: Confinement | None = None
     applied_by: AppliedBy = ()
     peers: tuple[PeerEndpoint, ...] = ()
+    limits: Limits = Limits()
 
 
 class PeerSocket(msgspec.Struct, frozen=True):
@@ -216,7 +248,7 @@ class Stopped(msgspec.Struct, frozen=True):
 Message = (
     Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Leave | Shed | Move
     | Forked | Status | Activity | Stopping | Locked | Stopped
-    | StreamOrders | Grant | StreamReport | GrantWanted
+    | StreamOrders | Grant | StreamReport | GrantWanted | Limits | Metered
 )  # fmt: skip
 _FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind is not Start}
 

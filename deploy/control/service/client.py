@@ -17,7 +17,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from deploy.control.service.local_hosts import serving_hosts
-from deploy.control.service.model import ALL_OPERATIONS, OPERATIONS
+from deploy.control.service.model import ALL_OPERATIONS, BILL_OPERATIONS, OPERATIONS
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.server import client_environment
 from deploy.server.certificates import LocalTls
@@ -145,7 +145,7 @@ class ServiceClient:
 
     def call(self, name: str, /, **members: object) -> dict[str, Any]:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
-        method, template, _ = ALL_OPERATIONS[name]
+        method, template, _ = (ALL_OPERATIONS | BILL_OPERATIONS)[name]
         given = {member: value for member, value in members.items() if value is not None}
         for member in given.keys() & {"identifier", "clusterIdentifier"}:
             given[member] = cluster_id(str(given[member]))

@@ -36,6 +36,7 @@ from deploy.control.service.channel import (
     Client,
     Demand,
     Leave,
+    Limits,
     Locked,
     Move,
     PeerSocket,
@@ -52,6 +53,7 @@ from deploy.control.service.idle_sessions import IdleSessions
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.control.service.node_load import LoadMeter
 from deploy.control.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
+from deploy.control.service.quota_agent import QuotaAgent
 from deploy.control.service.stream_agent import StreamAgent
 from deploy.control.service.streams import Grant, StreamOrders
 from deploy.control.service.wake_file import (
@@ -128,10 +130,14 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
             if len(config.node.members) > 1 and config.node.is_member and node.replica.membership.is_alone:
                 raise HistoryDiffers("this member's files are from before its cluster was replicated")
             reporter = ActivityReporter(node, channel)
+            quotas = process.quotas = QuotaAgent(node, channel, start.limits)
             tune_garbage_collection()
             due_seconds = await process.serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
+        process.quotas = None
+        await quotas.finish()
         await node.stop(has_quorum=(process.must_stop and node.has_joined) or not config.node.members)
+        quotas.report()
         await reporter.finish()
         with lock(data):
             for log in ("raft", "events") if config.node.is_member else ():
@@ -193,6 +199,7 @@ class _ClusterProcess:
         self._channel = channel
         self._network = network
         self._streams = StreamAgent(channel, start.streams)
+        self.quotas: QuotaAgent | None = None  # while the node serves
         self._has_peers = bool(node.config.node.members)
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
@@ -337,6 +344,8 @@ class _ClusterProcess:
         if self._noted_position != node.journal.position:
             self._noted_position = node.journal.position
             _note_history(node)
+        if self.quotas is not None:
+            self.quotas.report()
         node.loop_waiting.stop()
         self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
         node.replica.consensus.awaken()
@@ -427,6 +436,8 @@ class _ClusterProcess:
                     self._listener.registry.cancel(message.process_id, message.secret)
                 case StreamOrders() | Grant():
                     self._streams.receive(message)
+                case Limits() if self.quotas is not None:
+                    self.quotas.apply(message)
                 case Reload():
                     self._must_reload = True  # the node may still be starting
                     self._changed.set()

@@ -31,6 +31,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.isolation import DATA_NAME as DATA_NAME
 from deploy.control.service.isolation import Isolation
 from deploy.control.service.settings import ServiceSettings
@@ -38,6 +39,7 @@ from deploy.control.service.streams import Stream, StreamOrders
 from deploy.control.service.wake_file import read_wake_time
 from deploy.server.config import OWNER_VERIFIER_NAME, Config, ConfigError, MemberSetting
 from deploy.server.confinement import user_of_cluster
+from deploy.server.data.disk_space import default_reserve_bytes
 from frontend.wire.handover import PeerEndpoint
 from journal.durable_files import fsync_directory
 
@@ -167,6 +169,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         profile: The cluster's profile, or "" for that of the service.
         owner_verifier: The SCRAM verifier of the password in the cluster's URL, or "". Peers have the same one.
         streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
+        is_suspended: The operator has shut out its clients. Backups and repairs continue.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
 
@@ -196,6 +199,12 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     membership: Membership | None = None
     profile: str = ""
     owner_verifier: str = ""
+    is_suspended: bool = False
+
+    @property
+    def journal_key(self) -> str:
+        """Return a name that all peers and nodes of the cluster have in common: the ID of the first peer."""
+        return self.placement or self.identifier
 
     @property
     def owner(self) -> str:
@@ -228,7 +237,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     def stream_orders(self) -> StreamOrders:
         """Return what the cluster's process must know about its streams."""
         streams = tuple([msgspec.structs.replace(each, tags={}) for each in self.streams])
-        return StreamOrders(self.placement or self.identifier, self.last_stream_number, streams)
+        return StreamOrders(self.journal_key, self.last_stream_number, streams)
 
     def stream(self, identifier: str) -> Stream | None:
         """Return the stream with this ID, or None."""
@@ -293,6 +302,7 @@ class ClusterStore:
         self._root = settings.directory / "clusters"
         self._reserve = settings.directory / "reserve"
         self._clusters: dict[str, Cluster] = {}
+        self.accounts = Accounts(settings, self._clusters)
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._root.mkdir(0o700, parents=True, exist_ok=True)
         fsync_directory(settings.directory)
@@ -334,6 +344,8 @@ class ClusterStore:
         own = cluster.membership.settings(directory) if cluster.membership is not None else {}
         if cluster.identifier == SYSTEM:
             own |= {"profile": "dsql", "authentication": "scram", "commit_failure_share": 0.0}
+            # Tenants stop at half of their reserve, so deletions and revocations work on a disk that they have filled.
+            own["disk_reserve_bytes"] = default_reserve_bytes(shutil.disk_usage(self._root).total) // 16
         return settings.cluster_config(cluster.profile).replace(
             **own,
             data_directory=str(directory / DATA_NAME),

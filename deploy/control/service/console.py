@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections.abc import Callable
 from functools import partial
 
 from aiohttp import WSMsgType, web
@@ -43,7 +44,7 @@ class ServiceConsole:
         self._connections = connections
         self._browsers = BrowserPolicy([settings.api_host])
         self._relays: set[asyncio.Task[None]] = set()
-        self._sessions: set[web.WebSocketResponse] = set()
+        self._sessions: dict[web.WebSocketResponse, Callable[[], None]] = {}  # with the release of the slot
 
     @property
     def routes(self) -> list[web.RouteDef]:
@@ -91,7 +92,8 @@ class ServiceConsole:
                 await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
             finally:
                 self._relays.difference_update(pumps)
-                self._sessions.discard(client)
+                if client in self._sessions:
+                    self._sessions.pop(client)()
                 for pump in pumps:
                     pump.cancel()
                 await asyncio.wait(pumps)
@@ -125,7 +127,8 @@ class ServiceConsole:
         """Move a client that has logged in from the port's limits to `SESSIONS_MAX`. Raise SqlError 53300 if full."""
         if len(self._sessions) >= SESSIONS_MAX:
             raise SqlError("53300", f"the console already has {SESSIONS_MAX} sessions", hint="Close some browser tabs.")
-        self._sessions.add(client)
+        identifier = request.match_info["identifier"]
+        self._sessions[client] = self._supervisor.accounts.take_connection("console sessions", SESSIONS_MAX, identifier)
         self._connections.mark_authenticated(request, lambda: None)
 
 

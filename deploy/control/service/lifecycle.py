@@ -38,10 +38,15 @@ SCRATCH_NAME = "scratch"
 
 
 class Lifecycle:
-    """Runs at most one background task for each cluster."""
+    """Runs at most one background task for each cluster.
+
+    Attributes:
+        require_room: Raises SqlError 53100 if there is no disk space for a copy.
+    """
 
     def __init__(self, store: ClusterStore, supervisor: Supervisor, streams: StreamHost) -> None:
         self.streams = streams
+        self.require_room: Callable[[Cluster], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._store = store
         self._supervisor = supervisor
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -51,6 +56,8 @@ class Lifecycle:
     def follow(self, old: Cluster | None, new: Cluster) -> None:
         """Start the work that a saved change calls for. `old` is None for a record that is new or was just loaded."""
         self.streams.follow(old, new)
+        if new.is_suspended and old is not None and not old.is_suspended:
+            self._supervisor.end_sessions(new)
         if old is None or old.status != new.status:
             step = {"CREATING": self._copy, "DELETING": self._delete}.get(new.status)
         else:
@@ -107,13 +114,17 @@ class Lifecycle:
         assert cluster is not None
         assert cluster.source is not None
         is_branch = cluster.source.timestamp_us is None
-        async with self._branching if is_branch else self._copying:
+        # An account that shares the host makes one copy of each kind at a time, so that others need not wait for all.
+        queue = cluster.account if self._store.accounts.is_limited(cluster.account) else identifier
+        async with self._store.lock(f"copy/{queue}/{is_branch}"), self._branching if is_branch else self._copying:
             await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
             try:
+                await self.require_room(cluster)
                 await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
                 failure = await self._run_copy_process(cluster, cluster.source)
             except (BorealError, OSError) as error:
-                if isinstance(error, ControlError) or (isinstance(error, SqlError) and error.sqlstate != "08004"):
+                is_waking = isinstance(error, SqlError) and error.sqlstate not in ("08004", "53100")
+                if is_waking or isinstance(error, ControlError):
                     raise  # the source exists but is not running now, so try again later
                 failure = Failure("INTERNAL_ERROR", str(error))
             await _remove(directory / SCRATCH_NAME)

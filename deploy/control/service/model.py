@@ -23,6 +23,7 @@ _ROLE_PATTERN = r"^arn:aws[a-z-]*:iam::[0-9]{12}:role(/[a-zA-Z0-9+=,.@_-]+)+\Z"
 
 ClusterId = Annotated[str, Meta(pattern=r"^[a-z0-9]{26}\Z")]
 StreamId = ClusterId
+AccountId = Annotated[str, Meta(pattern=r"^[0-9]{12}\Z")]
 Name = Annotated[str, Meta(min_length=1, max_length=256)]
 Arn = Annotated[str, Meta(pattern=r"^arn:", max_length=1011)]
 ClientToken = Annotated[str, Meta(pattern=r"^[!-~]+\Z", max_length=128)]
@@ -63,6 +64,12 @@ Reason = Literal["unknownOperation", "cannotParse", "fieldValidationFailed", "de
 def invalid(message: str, reason: Reason = "fieldValidationFailed") -> ApiError:
     """Return a ValidationException."""
     return ApiError("ValidationException", message, reason=reason)
+
+
+def over_quota(name: str, quota: str, message: str) -> ApiError:
+    """Return a ServiceQuotaExceededException for the cluster `name`."""
+    members = {"resourceId": name, "resourceType": "cluster", "serviceCode": "dsql", "quotaCode": quota}
+    return ApiError("ServiceQuotaExceededException", message, **members)
 
 
 class Shape(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
@@ -273,6 +280,12 @@ class GetClusterStatus(Shape, frozen=True):
     identifier: ClusterId
 
 
+class GetBill(Shape, frozen=True):
+    month: Annotated[str, Meta(pattern=r"^[0-9]{4}-(0[1-9]|1[0-2])\Z")] | None = None
+    account: AccountId | None = None
+    hourly: bool = False
+
+
 class Operation(NamedTuple):
     """The route of an operation, and its request class."""
 
@@ -317,6 +330,7 @@ POLLED_OPERATIONS = {
 }
 """The console repeats these, so they wait for no quorum, and are audited once a minute for each caller."""
 ALL_OPERATIONS = OPERATIONS | NAMED_OPERATIONS | POLLED_OPERATIONS
+BILL_OPERATIONS = {"GetBill": Operation("GET", "/bill", GetBill)}
 
 
 class Unsupported(NamedTuple):

@@ -198,7 +198,7 @@ class NamedClusters:
         return {
             "name": next((each.tags[NAME_TAG] for each in group if NAME_TAG in each.tags), ""),
             "identifier": first.identifier,
-            "status": first.status,
+            "status": "SUSPENDED" if first.is_suspended else first.status,
             "statusReason": first.failure.message if first.failure else "",
             "profile": first.profile or self._settings.profile,
             "creationTime": first.created_at,

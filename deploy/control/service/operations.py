@@ -24,9 +24,10 @@ import msgspec
 from msgspec.structs import replace
 
 from deploy.control.service import model
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.clusters import DATA_NAME, Cluster, Receipt, Source, new_cluster, new_identifier
 from deploy.control.service.lifecycle import Lifecycle
-from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.model import ApiError, invalid, over_quota
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import STREAMS_MAX, Stream, StreamState
 from deploy.server.keys.directory import check_access
@@ -75,6 +76,8 @@ def _qualified(action: str) -> str:
 
 class Records(Protocol):
     """Where the records are: in a `ClusterStore`, which describes the methods, or in a fleet's control state."""
+
+    accounts: Accounts
 
     def get(self, identifier: str) -> Cluster | None:
         """Return a cluster."""
@@ -150,19 +153,39 @@ class Operations:
                 if is_retry(receipt, earlier):
                     return earlier.response
             new, response = self._on_cluster[type(request)](request, old, caller)
-            if new is not old:
-                if old.status == "DELETING":
-                    raise _conflict(old, "is being deleted")
+            if new is not old and old.status == "DELETING":
+                raise _conflict(old, "is being deleted")
+            if new != old:
                 if receipt is not None:
                     new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
                 await self.save(old, new)
             return response
+
+    def precheck(self, request: model.Shape, caller: Caller) -> None:
+        """Raise AccessDeniedException for a change that neither the key's actions nor a known policy could allow."""
+        anywhere = self._settings.cluster_arn(caller.key.account, "*")
+        if isinstance(request, model.CreateCluster | model.CreateNamedCluster):
+            caller.require("CreateCluster", anywhere)
+        elif isinstance(request, model.ById | model.ByArn) and not caller.may(type(request).__name__, anywhere):
+            name, stream = _resource(request)
+            self._find(name, type(request).__name__, caller, stream)
 
     async def save(self, old: Cluster | None, new: Cluster) -> None:
         """Save a record, and start the work that its change calls for."""
         await self._store.save(new)
         if self._lifecycle is not None:
             self._lifecycle.follow(old, new)
+
+    async def override(self, identifier: str, change: Callable[[Cluster], Cluster]) -> Cluster:
+        """Change any cluster for the operator, and return its new record. The errors are those of `call`."""
+        async with self._store.lock(identifier):
+            if (old := self._store.get(identifier)) is None or old.status == "DELETING":
+                raise _not_found(identifier, f"cluster {identifier} does not exist")
+            if (new := change(old)).status == "DELETING":
+                for each in (new, *self._peers(new)):
+                    self.require_deletable(replace(each, deletion_protection=False))
+            await self.save(old, new)
+            return new
 
     def _is_here(self, cluster: Cluster) -> bool:
         return cluster.region in ("", self._settings.region)
@@ -196,9 +219,7 @@ class Operations:
         for earlier in filter(self._is_here, clusters):
             if is_retry(receipt, earlier.creation):
                 return replace(earlier, tags=request.tags)  # the caller may not be allowed to read the present ones
-        if len(clusters) + count > settings.clusters_max:
-            message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
-            raise over_quota("*", "clusters_max", message)
+        self._store.accounts.require_clusters(caller.key.account, count)
         cluster = replace(
             new_cluster(settings, caller.key.account, now),
             deletion_protection=request.deletion_protection_enabled,
@@ -207,6 +228,7 @@ class Operations:
         )
         if request.source is not None:
             cluster = self._with_source(cluster, request.source.point_in_time, caller, now)
+            self._store.accounts.require_bytes(cluster.account, self._store.accounts.source_bytes(cluster))
         if (wanted := request.multi_region_properties) and wanted.multi_region_enabled is not False:
             cluster = self._with_peers(replace(cluster, status="PENDING_SETUP"), wanted, caller)
         if request.recovery_period_in_days is not None:
@@ -266,6 +288,8 @@ class Operations:
         self.require_copying(source, caller)
         if source.status != "ACTIVE":
             raise _conflict(source, f"is {source.status} and cannot be a source")
+        if source.is_suspended:
+            raise _conflict(source, "is suspended and cannot be a source")
         if point.target is not None:
             _require_recoverable(source, point.target.timestamp_us / 1e6, now)
         origin = Source(source.identifier, point.target.timestamp_us if point.target else None)
@@ -296,6 +320,7 @@ class Operations:
             cluster = replace(cluster, deletion_protection=request.deletion_protection_enabled)
         if request.recovery_period_in_days is not None:
             caller.require(_RECOVERY_ACTION, self._arn(cluster), cluster.policy)
+        if request.recovery_period_in_days is not None and request.recovery_period_in_days != cluster.recovery_days:
             # A longer period does not bring back the events that the shorter one has let go.
             earliest = cluster.earliest_recoverable(time.time())
             since = math.ceil(earliest) if cluster.recovery_days else math.floor(earliest)
@@ -396,6 +421,8 @@ class Operations:
             with contextlib.suppress(FileNotFoundError):  # it has just been deleted
                 if await self._store.asleep_seconds(cluster.identifier) > idle:
                     response["status"] = "IDLE"
+        if cluster.is_suspended and cluster.status == "ACTIVE":
+            response["status"] = "INACTIVE"
         if cluster.failure is not None:
             response["statusReason"] = msgspec.to_builtins(cluster.failure)
         return response
@@ -589,9 +616,3 @@ def _require_recoverable(source: Cluster, seconds: float, now: float) -> None:
 def _conflict(cluster: Cluster, predicate: str) -> ApiError:
     message = f"cluster {cluster.identifier} {predicate}"
     return ApiError("ConflictException", message, resourceId=cluster.identifier, resourceType="cluster")
-
-
-def over_quota(name: str, quota: str, message: str) -> ApiError:
-    """Return a ServiceQuotaExceededException for the cluster `name`."""
-    members = {"resourceId": name, "resourceType": "cluster", "serviceCode": "dsql", "quotaCode": quota}
-    return ApiError("ServiceQuotaExceededException", message, **members)

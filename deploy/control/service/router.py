@@ -276,10 +276,13 @@ class Router:
         self._pending.leave(connection)  # the cluster limits the login from here on
         self._relayed_count += 1
         try:
-            with there:
+            kind, accounts = "TLS sessions without a cluster's endpoint", self._supervisor.accounts
+            with there, contextlib.ExitStack() as closing:
+                closing.callback(accounts.take_connection(kind, self._count_max // 2, identifier.partition(".")[0]))
                 await self._hand_over(identifier, there, client)
-            here.setblocking(False)
-            await connection.relay(here)
+                there.close()
+                here.setblocking(False)
+                await connection.relay(here)
         except SqlError:
             self._pending.enter(connection, client.address)
             raise

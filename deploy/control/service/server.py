@@ -24,13 +24,17 @@ from typing import Any, Protocol
 import msgspec
 import sdnotify
 
+from deploy.control.service import administration
+from deploy.control.service.administration import Administration, Override
 from deploy.control.service.api import AwsService, Calls, serve_api
 from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.isolation import public_environment
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.metering import Metering
 from deploy.control.service.metrics import ServiceMetrics
+from deploy.control.service.model import BILL_OPERATIONS
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import SingleHost
 from deploy.control.service.operations import Operations
@@ -66,6 +70,8 @@ class Fleet(Adopter, Protocol):
 
     calls: Calls
     tables: Tables
+    metering: Metering
+    override: Override
     destinations: Destinations
     on_regions: Callable[[], None]
 
@@ -163,12 +169,11 @@ async def _serve(
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
         tables = fleet.tables if fleet else LocalTables(settings.directory)
-        monitor = Monitor(store, supervisor, maintenance)
-        calls = (
-            fleet.calls
-            if fleet
-            else SingleHost(settings, store, Operations(settings, store, lifecycle), supervisor, monitor)
-        )
+        metering = fleet.metering if fleet else Metering(settings, store, supervisor, lifecycle, tables)
+        closing.push_async_callback(metering.ledger.close)
+        monitor, operations = Monitor(store, supervisor, maintenance), Operations(settings, store, lifecycle)
+        calls = fleet.calls if fleet else SingleHost(settings, store, operations, supervisor, monitor)
+        operator = Administration(settings.directory, store, tables, metering, (fleet or operations).override)
         destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
         router = Router(settings, destinations, ServerCertificates(settings, files))
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
@@ -178,7 +183,7 @@ async def _serve(
             await joined
             await router.run(pg_sockets)
 
-        tasks = [spawn(route()), spawn(stop.wait())]
+        tasks = [spawn(route()), spawn(stop.wait()), spawn(metering.run()), spawn(metering.ledger.run())]
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)
@@ -192,11 +197,12 @@ async def _serve(
             fleet.on_regions = reload.set
             reload.set()
         path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
-        command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
+        command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
         routes = ServiceMetrics(settings, store, supervisor).routes
         services = _aws_services(settings, calls, tables)
+        services.append(AwsService("dsql", BILL_OPERATIONS, metering.ledger.get_bill))
         api = await closing.enter_async_context(
             serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes, services)
         )
@@ -273,6 +279,7 @@ async def _renew(
 
 async def _serve_command(
     supervisor: Supervisor,
+    operator: Administration,
     restore: Callable[[bytes, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
@@ -281,6 +288,8 @@ async def _serve_command(
     try:
         if (line := await reader.readline()).startswith(b"{"):
             return await restore(line, reader, writer)
+        if line.startswith(administration.PREFIX):
+            return writer.write(await operator.serve(line))
         async with supervisor.awake(line.decode(errors="replace").strip()):
             writer.write(b"\n")
             await reader.read(1)

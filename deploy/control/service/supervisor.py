@@ -22,13 +22,14 @@ import math
 import os
 import socket
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from msgspec.structs import replace
 
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.activity import ClusterActivity
 from deploy.control.service.channel import (
     MOVES_MAX,
@@ -37,8 +38,10 @@ from deploy.control.service.channel import (
     Client,
     Demand,
     Leave,
+    Limits,
     Locked,
     Message,
+    Metered,
     Move,
     NodeLoad,
     PeerSocket,
@@ -85,6 +88,7 @@ _FULL_RETRY_SECONDS = 0.02
 
 @dataclass(eq=False)
 class _Process(Child):
+    owner: str = ""
     sleep_at: float | None = None
     private_bytes: int = STARTING_BYTES
     demand: Demand = "active"
@@ -146,6 +150,8 @@ class _Cluster:
 class Destinations(Protocol):
     """Takes clients to their clusters. `Supervisor` describes the methods, and a fleet extends them to other hosts."""
 
+    accounts: Accounts
+
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting."""
 
@@ -171,6 +177,8 @@ class Supervisor:
         destinations: Where the sessions go that leave a node.
         on_demand: Called after `demanded` has changed.
         on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
+        on_metered, limits: Take the usage of a node, and return the limits of one that starts.
+        admit: Raises SqlError if a quota does not allow a client to wake a node.
     """
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore, forks: ForkServer) -> None:
@@ -186,6 +194,10 @@ class Supervisor:
         self.demanded: frozenset[str] = frozenset()
         self.on_demand: Callable[[], None] = lambda: None
         self.on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
+        self.accounts = store.accounts
+        self.on_metered: Callable[[Cluster, Metered], None] = lambda *_: None
+        self.limits: Callable[[Cluster], Limits] = lambda _: Limits()
+        self.admit: Callable[[Cluster], None] = lambda _: None
         self._held: frozenset[str] = frozenset()
         self._removed: dict[str, Cluster] = {}
         self._others_stopped_at = system.uptime_seconds()
@@ -259,7 +271,19 @@ class Supervisor:
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
         process = self._clusters[identifier].process if identifier in self._clusters else None
-        return process is not None and process.takes_clients and process.channel.offer(message, client)
+        if process is None or not process.takes_clients or self._is_suspended(identifier):
+            return False
+        return process.channel.offer(message, client)
+
+    def _is_suspended(self, identifier: str) -> bool:
+        return (record := self._store.get(identifier)) is not None and record.is_suspended
+
+    def end_sessions(self, record: Cluster) -> None:
+        """Stop a node and its forwarders without moving their sessions."""
+        self.end_forwarders(record.journal_key)
+        if (cluster := self._clusters.get(record.identifier)) is not None and cluster.process is not None:
+            cluster.process.stop(SILENT_SECONDS_MAX)
+            self._changed()
 
     @contextlib.asynccontextmanager
     async def awake(self, identifier: str) -> AsyncIterator[None]:
@@ -283,10 +307,19 @@ class Supervisor:
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
         deadline = time.monotonic() + self._settings.wake_seconds_max
+        if self._is_suspended(identifier):
+            raise _suspended()
+        if (record := self._store.get(identifier)) is not None and message.move is None:
+            self.admit(record)
         async with self.awake(identifier):
             cluster = self._clusters[identifier]
             async with cluster.handing_over:
-                while not (process := await self._wait_until_ready(cluster, deadline)).channel.offer(message, client):
+                while True:
+                    process = await self._wait_until_ready(cluster, deadline)
+                    if self._is_suspended(identifier):
+                        raise _suspended()
+                    if process.channel.offer(message, client):
+                        break
                     if time.monotonic() > deadline:
                         raise _cannot_connect("the cluster does not respond", "Try again later.")
                     await asyncio.sleep(_FULL_RETRY_SECONDS)
@@ -300,10 +333,10 @@ class Supervisor:
             if may_know and process.demand != "none":
                 process.channel.offer(Cancel(process_id, secret))
 
-    def send(self, identifier: str, message: StreamOrders | Grant | Shed) -> None:
+    def send(self, identifier: str, message: StreamOrders | Grant | Shed | Limits) -> None:
         """Send a message to a node's process, if it has one. A full channel drops those that are repeated anyway."""
         if identifier in self._clusters and (process := self._clusters[identifier].process) is not None:
-            (process.channel.offer if isinstance(message, Grant | Shed) else process.channel.send)(message)
+            (process.channel.offer if isinstance(message, Grant | Shed | Limits) else process.channel.send)(message)
 
     def reload(self) -> None:
         """Make the running clusters load the server certificate again."""
@@ -443,8 +476,26 @@ class Supervisor:
         used_bytes = sum(each.private_bytes for each in processes)
         if len(processes) >= NODE_MAX or used_bytes >= HELD_MEMORY_FACTOR * self._bytes_max:
             return None
-        first = min(wanted, key=lambda each: (each.identifier not in self._held, not each.waiters))
-        return first if first.identifier in self._held or not self._shortage(1, processes) else None
+        counts = Counter(each.owner for each in processes if each.demand != "none")
+        owners = {each: record.owner for each in wanted if (record := self._store.get(each.identifier))}
+        first = min(
+            wanted, key=lambda each: (each.identifier not in self._held, not each.waiters, counts[owners[each]])
+        )
+        if first.identifier in self._held or not self._shortage(1, processes):
+            return first
+        return None if self._shortage(1, self._within_shares(owners[first])) else first
+
+    def _within_shares(self, owner: str) -> list[_Process]:
+        """Return the processes that may make an account wait: all but those beyond another account's share."""
+        counts, sizes, share, found = Counter[str](), Counter[str](), self.accounts.share, []
+        for each in self._processes.values():
+            counts[each.owner] += each.demand != "none"
+            sizes[each.owner] += each.private_bytes
+            is_within = counts[each.owner] <= share(each.owner, self._settings.awake_max)
+            is_within &= sizes[each.owner] <= share(each.owner, self._bytes_max)
+            if is_within or each.owner in (owner, SYSTEM) or not self.accounts.is_limited(each.owner):
+                found.append(each)
+        return found
 
     def _retire(self, new_count: int, now: float) -> float:
         """Send `Sleep` where idle time is over or `new_count` processes need room. Return when to do so again."""
@@ -517,7 +568,7 @@ class Supervisor:
         peers = [
             peer_endpoint(self._settings, record.account, each.identifier, each.region) for each in record.peer_clusters
         ]
-        start = replace(start, applied_by=self.applied_by(record), peers=tuple(peers))
+        start = replace(start, applied_by=self.applied_by(record), peers=tuple(peers), limits=self.limits(record))
         node = config.node
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:
@@ -534,7 +585,7 @@ class Supervisor:
             self._failed(cluster, f"could not start its process: {error}")
         else:
             cluster.process = self._processes[number] = process
-            process.confinement = start.confinement
+            process.confinement, process.owner = start.confinement, record.owner
             cluster.due_at = math.inf  # the process keeps track of it
             process.following = self._loop.create_task(self._follow(cluster, process, record))
         self._changed()
@@ -549,6 +600,9 @@ class Supervisor:
                 break
             if isinstance(message, StreamReport | GrantWanted):
                 self.on_stream_message(cluster.identifier, message)
+            if isinstance(message, Metered):
+                self.on_metered(record, message)
+                continue
             if isinstance(message, Activity):
                 await self.activity.record(cluster.identifier, message)
                 continue
@@ -602,7 +656,7 @@ class Supervisor:
         process.is_forwarding = process.is_paused = True
         process.phase, process.demand, process.sleep_at, process.kill_at = "serving", "none", None, math.inf
         process.following = self._loop.create_task(follow())
-        name = self._forwarders[process] = record.placement or record.identifier
+        name = self._forwarders[process] = record.journal_key
         staying = [each for each, other in self._forwarders.items() if other == name and each.kill_at == math.inf]
         if len(staying) > FORWARDERS_MAX:
             staying[0].stop(SILENT_SECONDS_MAX)
@@ -655,6 +709,11 @@ def not_active(settings: ServiceSettings, record: Cluster | None) -> SqlError:
         f"unable to accept connection, the cluster's status is {record.status}",
         hint="Call UpdateCluster until each peer names all others." if record.status == "PENDING_SETUP" else None,
     )
+
+
+def _suspended() -> SqlError:
+    hint = "The operator can run `boreal fleet resume`."
+    return SqlError("57P03", "unable to accept connection, the operator has suspended the cluster", hint=hint)
 
 
 def _cannot_connect(reason: str, hint: str) -> SqlError:

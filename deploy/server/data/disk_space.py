@@ -40,6 +40,11 @@ DISK_ROOM_BYTES_MIN = 10 << 30
 """With this much room, a small share of a large disk is no reason for a warning."""
 
 
+def default_reserve_bytes(total_bytes: int) -> int:
+    """Return the size of the reserve on a file system of this size."""
+    return min(total_bytes // 4, RESERVE_BYTES_MAX)
+
+
 def is_low(room_bytes: int, total_bytes: int) -> bool:
     """Check whether so little is left beyond a disk's reserve that the operator is warned."""
     return room_bytes < min(DISK_FREE_MIN * total_bytes, DISK_ROOM_BYTES_MIN)
@@ -68,7 +73,7 @@ class DiskSpace:
         self._ballast_bytes = 0
         self._samples: deque[tuple[float, int]] = deque(maxlen=round(TREND_SECONDS / SAMPLE_SECONDS))
         self.total_bytes, _, self.free_bytes = shutil.disk_usage(directory)
-        self.reserve_bytes = min(self.total_bytes // 4, RESERVE_BYTES_MAX) if reserve_bytes is None else reserve_bytes
+        self.reserve_bytes = default_reserve_bytes(self.total_bytes) if reserve_bytes is None else reserve_bytes
         self.room_bytes = self.total_bytes
         self.unwritten_bytes: Callable[[], int] = int
         self.data_bytes: Callable[[], int] = int

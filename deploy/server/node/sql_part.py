@@ -123,7 +123,7 @@ class SqlPart(ABC):
         )
         self.services = services = self._build_services(backend, workers, watchdog, has_tls)
         journal.oldest_snapshot = services.oldest_snapshot
-        self._usage_saver = UsageSaver(services.usage)
+        self.usage_saver = UsageSaver(services.usage)
         self.load_statistics(context.directory)
         if (local_gateway := context.local_gateway) is not None:
             services.started_us, services.region.main = local_gateway.started_us, self.config.node.name
@@ -354,7 +354,7 @@ class SqlPart(ABC):
             spawn(self._send_webhooks(services, services.backend.stream))
         spawn(self._periodic_cleanup(services))
         spawn(keep_running(lambda: self._analyze(services)))
-        spawn(keep_running(self._usage_saver.run))
+        spawn(keep_running(self.usage_saver.run))
         if self._job_lease is not None:
             spawn(self._job_lease.run())
 
@@ -474,7 +474,7 @@ class SqlPart(ABC):
     async def save_statistics(self) -> None:
         """Save the usage and the statistics, after `drain`."""
         services = self.services
-        await self._usage_saver.save()
+        await self.usage_saver.save()
         services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
         save_counters(services, self.context.directory)
 

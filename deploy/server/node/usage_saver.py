@@ -45,7 +45,7 @@ class UsageSaver:
             usage.poll()
             if not usage.has_unsaved:
                 return
-            stored = await self._measure()
+            stored = await self.measure()
             records = usage.take_unsaved(stored)
             if stored is None:  # measure again, even if the node is idle by then
                 usage.keep_unsaved([max(records)])
@@ -55,7 +55,8 @@ class UsageSaver:
                 logger.warning("could not save the usage records: %s", error)
                 usage.keep_unsaved(records)
 
-    async def _measure(self) -> dict[str, int] | None:
+    async def measure(self) -> dict[str, int] | None:
+        """Return the logical size in bytes of each database, or None if that takes too long."""
         measuring = self._usage.measure_stored()
 
         def step() -> dict[str, int] | None:

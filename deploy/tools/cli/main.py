@@ -27,6 +27,7 @@ from deploy.server.data_directory import DEMO_PREFIX
 from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.server.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
+from deploy.tools.cli import accounts
 from deploy.tools.cli.access_keys import access_key
 from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
@@ -60,7 +61,7 @@ from deploy.tools.cli.status import status as status_command
 from deploy.tools.cli.status import stop as stop_command
 from deploy.tools.cli.stream import stream
 from deploy.tools.cli.undo import undo
-from deploy.tools.cli.usage import usage
+from deploy.tools.cli.usage import bill, usage
 from journal.errors import BorealError, NodeFatal
 
 if TYPE_CHECKING:
@@ -407,6 +408,9 @@ for _command in (
     main.add_command(_command)
 for _name in ("check", "deploy", "logs", "package", "upgrade"):
     fleet.add_command(hosts.commands[_name])
+for _each in accounts.COMMANDS:
+    fleet.add_command(_each)
+service.add_command(bill)
 for _command in (hosts, *(each for group in _GROUPS for each in group.commands.values())):
     _add_alias(main, _command)
 for _command in (*sandbox.commands.values(), stop_command):

@@ -95,11 +95,19 @@ def status(
 
 
 def _show_single_host(directory: Path, as_json: bool) -> None:
+    from deploy.control.service.administration import ShowDisk, administer
+
     client = discovery.fleet_client(directory)
     client.call("ListClusters")  # a process that hangs still holds its lock
     url, port = client.addresses.api_url, client.addresses.pg_port
     text = f"ready: one host, with the API at {url} and clusters on port {port}; `boreal cluster list` shows them"
-    click.echo(json.dumps({"ready": True, "api_url": url, "pg_port": port}) if as_json else text)
+    disk = administer(directory, ShowDisk())
+    lines = [f"problem: {each}" for each in disk["problems"]] or [text]
+    lines += [f"warning: {each}" for each in disk["warnings"]]
+    document = {"ready": not disk["problems"], "api_url": url, "pg_port": port, **disk}
+    click.echo(json.dumps(document) if as_json else "\n".join(lines))
+    if disk["problems"]:
+        sys.exit(EXIT_ERROR)
 
 
 def _local_status(directory: Path) -> NodeStatus:

@@ -1,24 +1,26 @@
-"""The `boreal data usage` command, which prints sys.usage with prices."""
+"""`boreal data usage`, which prints a cluster's sys.usage with prices, and `boreal service bill`."""
 
 from __future__ import annotations
 
+import csv
 import json
+import sys
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
 import click
 import msgspec
 
-from deploy.tools.cli.discovery import is_fleet
-from deploy.tools.cli.errors import CommandError
-from deploy.tools.cli.options import file_option
+from deploy.control.service.prices import GIGABYTE, Prices
+from deploy.tools.cli.discovery import fleet_client, is_fleet
+from deploy.tools.cli.errors import CommandError, errors_as_json
+from deploy.tools.cli.options import directory_option, file_option, json_option, option
 from deploy.tools.cli.sql import connection_options, find_target
 from deploy.tools.cli.target import Target
 
 HOURS_PER_MONTH = 730
-GIGABYTE = 1 << 30
 
 _GROUPS = {
     "hour": """to_char(hour AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:00"Z"')""",
@@ -31,17 +33,8 @@ _COUNTS = ("transactions", "bytes_read", "bytes_written")
 _DPUS = ("compute_dpu", "read_dpu", "write_dpu", "multi_region_write_dpu", "total_dpu")
 _TIME = click.DateTime(("%Y-%m-%d", "%Y-%m-%dT%H:%M"))
 
-Price = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 Report = tuple[list[Sequence[Any]], dict[str, tuple[int, float]]]
 """Rows of groups, `_COUNTS` and `_DPUS`, and storage in the form of `storage_by_database`."""
-
-
-class Prices(msgspec.Struct, forbid_unknown_fields=True):
-    """A price list. The defaults are those of Aurora DSQL in us-east-1, without its free tier."""
-
-    currency: str = "USD"
-    million_dpus: Price = 8.0
-    gigabyte_month: Price = 0.33
 
 
 def read_prices(file: Path | None) -> Prices:
@@ -105,7 +98,7 @@ def usage(
     A TIME is 2026-03-01 or 2026-03-01T14:00, in UTC; the period is widened to whole hours. The node is found as by
     `boreal sql`. The output covers the roles whose sessions the connecting role may see.
 
-    If --data names the directory of `boreal serve`, the output is by cluster, and no cluster is woken.
+    If --data names the directory of `boreal serve`, the output is that of `boreal service bill`.
 
     Exit status: 0 if the usage was printed; 1 otherwise.
     """
@@ -117,16 +110,15 @@ def usage(
     hours = range(int(start.timestamp() // 3600), -int(-end.timestamp() // 3600))
     data = connection["data"]
     if data is not None and is_fleet(data) and not (url or connection["cluster"]):
-        if sum(each is not None for each in connection.values()) > 1:
-            raise click.UsageError("the directory of a service cannot be combined with other connection options")
-        groups, owner = tuple(dict.fromkeys(("cluster", *groups))), "cluster"
-        work, stored = _of_service(data, groups, hours)
-    else:
-        groups, owner = tuple(dict.fromkeys(groups or ("role", "database"))), "database"
-        work, stored = _of_node(find_target([] if url is None else [url], **connection), groups, hours)
+        if groups or since or until or prices or sum(each is not None for each in connection.values()) > 1:
+            raise click.UsageError("these options are for one cluster: name it, or use `boreal service bill`")
+        click.get_current_context().invoke(bill, data=data, as_json=as_json)
+        return
+    groups = tuple(dict.fromkeys(groups or ("role", "database")))
+    work, stored = _of_node(find_target([] if url is None else [url], **connection), groups, hours)
     rows = [_work_row(groups, row, price_list) for row in work]
     storage: list[dict[str, Any]] = [
-        {owner: name, "stored_bytes": size, "gigabyte_months": months, "cost": months * price_list.gigabyte_month}
+        {"database": name, "stored_bytes": size, "gigabyte_months": months, "cost": months * price_list.gigabyte_month}
         for name, (size, months) in sorted(stored.items())
         if months
     ]
@@ -136,9 +128,44 @@ def usage(
         document = {"since": first, "until": last, "prices": msgspec.structs.asdict(price_list)}
         click.echo(json.dumps({**document, "work": rows, "storage": storage, "cost": cost}, indent=2))
         return
-    _print_table(rows)
-    _print_table(storage)
+    print_table(rows)
+    print_table(storage)
     click.echo(f"Total from {first} to {last}: {cost:,.4f} {price_list.currency}")
+
+
+@click.command()
+@click.option("--month", type=click.DateTime(["%Y-%m"]), metavar="YYYY-MM", help="Month in UTC [default: this one].")
+@option("--account", metavar="ID", help="Show only this account.")
+@option("--by", "group", type=click.Choice(["account", "cluster", "hour"]), default="account", help="What a line is.")
+@click.option("--csv", "as_csv", is_flag=True, help="Print CSV, with each kind of DPU.")
+@directory_option("--data", help="Directory of a running service.")
+@json_option
+def bill(
+    month: datetime | None, account: str | None, group: str, as_csv: bool, data: Path | None, as_json: bool
+) -> None:
+    """Print a month's bill for your account or, with the operator's key, for all. This wakes no cluster."""
+    parent = click.get_current_context().parent
+    with errors_as_json(as_json, {}):
+        client = fleet_client(data or (parent.params.get("data") if parent else None))
+        found = client.call("GetBill", month=month and f"{month:%Y-%m}", account=account)
+        for each in found["accounts"] if group == "hour" else ():
+            hourly = client.call("GetBill", month=found["month"], account=each["account"], hourly="true")
+            found["hours"] += hourly["hours"]
+    if found["silent_hosts"]:
+        click.echo(f"warning: the last minutes of {found['silent_hosts']} silent host(s) are missing", err=True)
+    lines = found[f"{group}s"]
+    if as_json:
+        click.echo(json.dumps(found, indent=2))
+    elif as_csv:
+        for line in lines:  # a tenant chooses the name, which a spreadsheet might run as a formula
+            if line.get("name") and not line["name"][0].isalnum():
+                line["name"] = f"'{line['name']}"
+        csv.writer(sys.stdout, lineterminator="\n").writerows([*lines[:1], *(line.values() for line in lines)])
+    else:
+        hidden = {*_DPUS[:-1], "stream_dpu"}
+        print_table([{name: value for name, value in line.items() if name not in hidden} for line in lines])
+        cost = sum(each["cost"] for each in found["accounts"])
+        click.echo(f"Total for {found['month']} until {found['until']}: {cost:,.4f} {found['prices']['currency']}")
 
 
 def _of_node(target: Target, groups: Sequence[str], hours: range) -> Report:
@@ -161,36 +188,14 @@ def _of_node(target: Target, groups: Sequence[str], hours: range) -> Report:
     return work, storage_by_database([(int(at), name, int(size)) for at, name, size in sizes], hours)
 
 
-def _of_service(directory: Path, groups: Sequence[str], hours: range) -> Report:
-    """Read the files that the clusters have saved. Each is a single node, so they hold all of its usage."""
-    from frontend.services.usage import Totals, read_saved
-
-    work: dict[tuple[str, ...], Totals] = {}
-    stored: dict[str, tuple[int, float]] = {}
-    for cluster in (directory / "clusters").iterdir():
-        try:
-            records = list(read_saved(cluster / "data" / "usage"))
-        except (OSError, msgspec.DecodeError) as error:
-            raise CommandError(f"could not read the usage of cluster {cluster.name}: {error}") from error
-        sizes = [(hour, cluster.name, sum(databases.values())) for hour, _, databases in records if databases]
-        stored |= storage_by_database(sizes, hours)
-        for hour, rows, _ in records:
-            start = datetime.fromtimestamp(hour * 3600, UTC)
-            names = {"cluster": cluster.name, "hour": f"{start:%Y-%m-%dT%H:00Z}", "day": f"{start:%Y-%m-%d}"}
-            for account, totals in rows.items() if hour in hours else ():
-                key = tuple(names.get(each) or getattr(account, each) for each in groups)
-                work.setdefault(key, Totals()).add(totals)
-    figures = {key: msgspec.structs.astuple(work[key]) for key in sorted(work)}
-    return [(*key, *values, sum(values[len(_COUNTS) :])) for key, values in figures.items()], stored
-
-
 def _work_row(groups: Sequence[str], values: Sequence[Any], prices: Prices) -> dict[str, Any]:
     row: dict[str, Any] = dict(zip((*groups, *_COUNTS, *_DPUS), values, strict=True))
     row |= {name: int(row[name]) for name in _COUNTS} | {name: float(row[name]) for name in _DPUS}
     return {**row, "cost": row["total_dpu"] * prices.million_dpus / 1e6}
 
 
-def _print_table(rows: Sequence[dict[str, Any]]) -> None:
+def print_table(rows: Sequence[dict[str, Any]]) -> None:
+    """Print rows that have the same keys."""
     from rich.text import Text
 
     from deploy.server.text_tables import show, table

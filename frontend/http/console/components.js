@@ -11,6 +11,7 @@ const ICONS = {
   fleet: "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0h18M12 3q-8 9 0 18 8-9 0-18",
   activity: "M2 12h4l3-8 6 16 3-8h4",
   history: "M3 12a9 9 0 1 0 3-6.7L3 8M3 3v5h5M12 7v5l3 2",
+  bill: "M6 3h12v18l-3-2-3 2-3-2-3 2zM9 8h6M9 12h6",
   usage: "M5 20v-8M12 20V4M19 20V9",
   run: "M7 4l13 8-13 8z",
   table: "M3 5h18v14H3zM3 10h18M9 10v9",

@@ -5,6 +5,7 @@
 import { Empty, Failure, Icon, IconButton } from "./components.js";
 import { usePolling, useStored } from "./hooks.js";
 import { ActivityPage } from "./pages/activity.js";
+import { BillPage } from "./pages/bill.js";
 import { ClusterPage } from "./pages/cluster.js";
 import { ClustersPage } from "./pages/clusters.js";
 import { HistoryPage } from "./pages/history.js";
@@ -21,6 +22,7 @@ const PAGES = site.is_witness ? { Cluster: ClusterPage } : {
   ...(isService && { [HOME]: ClustersPage }),
   Query: QueryPage, Tables: TablesPage, Cluster: ClusterPage,
   Activity: ActivityPage, History: HistoryPage, Usage: UsagePage,
+  ...(isService && { Bill: BillPage }),
 };
 const TRUSTED_ACCOUNT = site.trusts ? { role: "postgres", database: "postgres", password: "" } : null;
 
@@ -93,7 +95,7 @@ function Content({ page, account, onAccount }) {
   if (bug) return html`<div class="page"><${Failure} error=${bug} /><p>Reload the page to continue.</p></div>`;
   // The Cluster page needs no session, so it also works on a node that cannot run SQL.
   if (!account && (isService || page !== "Cluster")) return html`<${SignIn} onSignIn=${onAccount} />`;
-  if (isService && !account.cluster && page !== HOME) {
+  if (isService && !account.cluster && page !== HOME && page !== "Bill") {
     return html`<${Empty} title="No cluster is open"><a href="#${HOME.toLowerCase()}">Choose a cluster</a><//>`;
   }
   // The Query page stays in the document, which keeps its results and its transaction.

@@ -82,8 +82,8 @@ class Client:
         self.context = SessionContext(
             connection, services, self.settings, self.block, services.sequences.session(self.tasks), login.role
         )
-        free_bytes_min = services.options.overflow.free_bytes_min if services.options.overflow is not None else 0
-        files = TemporaryFiles(services.options.temporary_directory, self.block.counts, free_bytes_min)
+        require_room = services.options.overflow.require_room if services.options.overflow is not None else None
+        files = TemporaryFiles(services.options.temporary_directory, self.block.counts, require_room)
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)

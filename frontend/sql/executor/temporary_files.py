@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from frontend.errors import SqlError
-from storage.disk_room import require_free
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +39,7 @@ class TemporaryFiles:
     Args:
         directory: Directory for the files; None for the system's temporary directory.
         counts: Statistics to update when a file is closed, or None.
-        free_bytes_min: The disk space that the files must leave free.
+        require_room: Raises OSError unless this many more bytes may be written.
 
     Attributes:
         bytes_max: Limit on the total size of the open files (temp_file_limit); None for no limit.
@@ -49,10 +48,15 @@ class TemporaryFiles:
         bytes: Total size of the open files.
     """
 
-    __slots__ = ("_counts", "bytes", "bytes_max", "directory", "fixed_limit", "free_bytes_min", "log_bytes_min")
+    __slots__ = ("_counts", "bytes", "bytes_max", "directory", "fixed_limit", "log_bytes_min", "require_room")
 
-    def __init__(self, directory: Path | None = None, counts: Counts | None = None, free_bytes_min: int = 0) -> None:
-        self.free_bytes_min = free_bytes_min
+    def __init__(
+        self,
+        directory: Path | None = None,
+        counts: Counts | None = None,
+        require_room: Callable[[int], None] | None = None,
+    ) -> None:
+        self.require_room = require_room
         self.directory = directory
         self._counts = counts
         self.bytes_max: int | None = None
@@ -111,8 +115,8 @@ class TemporaryFile:
         rest = memoryview(data)
         offset = place - begin
         try:
-            if self._files.free_bytes_min:
-                require_free(part.fileno(), self._files.free_bytes_min + size)
+            if self._files.require_room is not None:
+                self._files.require_room(size)
             while rest:
                 written = os.pwrite(part.fileno(), rest, offset)
                 offset += written

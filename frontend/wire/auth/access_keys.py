@@ -33,6 +33,7 @@ ACTIONS = tuple(f"dsql:{name}" for name in (
     "DbConnect", "DbConnectAdmin", "CreateCluster", "CreateClusterFromSource", "GetCluster", "ListClusters",
     "UpdateCluster", "UpdateClusterRecoveryConfiguration", "DeleteCluster", "PutClusterPolicy", "GetClusterPolicy",
     "DeleteClusterPolicy", "TagResource", "UntagResource", "ListTagsForResource", "GetVpcEndpointServiceName",
+    "GetBill",
     "GetFleet",  # shows the hosts in the console, but only to a key of DEFAULT_ACCOUNT
     # Boreal has no operation that needs the rest, but a policy that was written for DSQL may name them.
     "CreateStream", "GetStream", "ListStreams", "UpdateStream", "DeleteStream", "PutMultiRegionProperties",

@@ -8,7 +8,7 @@ const NUMBER = /^-(\d+(\.\d+)?(e[+-]?\d+)?|Infinity)$/;
 const BYTE_ORDER_MARK = "\ufeff"; // without it, Excel does not read UTF-8
 
 /** Save a result as a file, and return the number of values that got an apostrophe. */
-export function downloadCsv({ columns, rows, isCut }) {
+export function downloadCsv({ columns, rows, isCut, file = "result.csv" }) {
   let escapedCount = 0;
   function field(value) {
     if (value === null) return "";
@@ -18,7 +18,7 @@ export function downloadCsv({ columns, rows, isCut }) {
   }
   const lines = [columns.map(({ name }) => name), ...rows].map((row) => `${row.map(field).join(",")}\r\n`);
   const href = URL.createObjectURL(new Blob([BYTE_ORDER_MARK, lines.join("")], { type: "text/csv" }));
-  const download = isCut ? `result-first-${rows.length}-rows.csv` : "result.csv";
+  const download = isCut ? `result-first-${rows.length}-rows.csv` : file;
   Object.assign(document.createElement("a"), { href, download }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
   return escapedCount;

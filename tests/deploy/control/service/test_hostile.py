@@ -253,7 +253,8 @@ def test_calls_that_arrive_together_take_turns_with_other_work(tmp_path: Path) -
         listening = socket.create_server(("127.0.0.1", 0))
         headers = sign_request(key.id, key.secret, settings.region, "POST", "http://x/cluster", b"{}")
         head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        async with serve_api(settings, Mock(regions=[], call=call), Mock(), [listening], Mock()):
+        nodes = Mock(accounts=ClusterStore(settings).accounts)
+        async with serve_api(settings, Mock(regions=[], call=call), nodes, [listening], Mock()):
             with contextlib.ExitStack() as stack:
                 clients = [stack.enter_context(socket.create_connection(listening.getsockname())) for _ in range(10)]
                 for part in (f"POST /cluster HTTP/1.1\r\nContent-Length: 2\r\n{head}\r\n{{", "}"):

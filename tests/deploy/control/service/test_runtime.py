@@ -345,14 +345,13 @@ def test_statement_statistics_and_usage_outlast_sleep(service: Service) -> None:
         connection.execute("CREATE TABLE t AS SELECT generate_series(1, 100)")
     assert "counted" in str(before)
     wait_until_asleep(service, cluster)
-    total = json.loads(run_command("usage", "--data", service.data, "--by", "role", "--json"))
+    total = json.loads(run_command("usage", "--data", service.data, "--json"))
     assert cluster not in service.awake()
     own = json.loads(run_command("usage", "--data", data_of(service, cluster), "--by", "role", "--json"))
-    [row] = [each for each in total["work"] if each.pop("cluster") == cluster]
-    assert row == pytest.approx(own["work"][0])
-    assert [each["stored_bytes"] for each in total["storage"] if each["cluster"] == cluster] == [
-        each["stored_bytes"] for each in own["storage"]
-    ]
+    [row] = [each for each in total["clusters"] if each["cluster"] == cluster]
+    for kind in ("compute_dpu", "read_dpu", "write_dpu", "total_dpu"):
+        assert row[kind] == pytest.approx(own["work"][0][kind], abs=1e-6)
+    assert [row["stored_bytes"]] == [each["stored_bytes"] for each in own["storage"]]
     assert service.query(cluster, "TABLE pg_stat_statements") == before
 
 

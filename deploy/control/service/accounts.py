@@ -1,0 +1,218 @@
+"""The quotas of accounts, and their shares of what all accounts use together.
+
+An account exists as soon as it has an access key or a cluster. It has a record only if the operator has set a quota.
+The default shares apply only while there are several accounts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+
+from deploy.control.service.model import ApiError, over_quota
+from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.tables import Table, TableCache
+from frontend.errors import SqlError
+from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
+
+if TYPE_CHECKING:
+    from deploy.control.service.clusters import Cluster
+
+CALLS_PER_SECOND = 100
+CALLS_BURST_SECONDS = 10
+CHANGED_BYTES_PER_SECOND = 4 << 10
+"""The rate at which an account's calls on one host may write to a fleet's system cluster."""
+CHANGES_BURST_SECONDS = 1000
+RECOUNT_SECONDS = 1.0
+HINT = "The operator can change that with `boreal fleet quota`."
+
+_Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)] | None
+
+
+class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The limits of one account. None means the default. docs/guides/serve.md describes them."""
+
+    bytes: _Count = None
+    clusters: _Count = None
+    awake_clusters: _Count = None
+    connections: _Count = None
+    calls_per_second: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)] | None = None
+    share_percent: Annotated[int, msgspec.Meta(ge=1, le=100)] | None = None
+
+
+class Size(msgspec.Struct, frozen=True, order=True, array_like=True):
+    """The logical size of a journal's tables after a commit (µs), as measured at a Unix time. Later ones sort last."""
+
+    commit_ts: int = 0
+    at: float = 0.0
+    size_bytes: int = 0
+    account: str = ""
+    region_count: int = 1
+
+
+QUOTAS = Table("quotas", Quotas)
+SIZES = Table("size", Size)
+"""The sizes that have been billed, by `Cluster.journal_key`."""
+
+
+@dataclass
+class _Rate:
+    """A token bucket, kept as the monotonic time at which it is full again."""
+
+    burst_seconds: float
+    full_at: float = 0.0
+
+    def take(self, seconds: float, refusal: str) -> None:
+        now = time.monotonic()
+        if self.full_at > now + self.burst_seconds:
+            raise ApiError("ThrottlingException", f"{refusal}: try again later")
+        self.full_at = max(self.full_at, now) + seconds
+
+
+@dataclass
+class _Calls:
+    rate: _Rate = field(default_factory=lambda: _Rate(CALLS_BURST_SECONDS))
+    changes: _Rate = field(default_factory=lambda: _Rate(CHANGES_BURST_SECONDS))
+    queue: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+class Accounts:
+    """Decides on one host what each account may take.
+
+    Attributes:
+        clusters: The clusters of the service, or of the whole fleet.
+        read: `Tables.read`.
+        sizes: The latest reports from all hosts, which may be newer than `SIZES`.
+    """
+
+    def __init__(self, settings: ServiceSettings, clusters: Mapping[str, Cluster]) -> None:
+        self.clusters = clusters
+        self.read = TableCache().read
+        self.sizes: dict[str, Size] = {}
+        self._settings = settings
+        self._keys = AccessKeys(settings.access_keys_file)
+        self._count, self._counted_at = 1, -math.inf
+        self._slots: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self._calls: defaultdict[str, _Calls] = defaultdict(_Calls)
+        self._acting: dict[object, str] = {}  # by task
+
+    def all(self) -> set[str]:
+        """Return the accounts that have a valid access key or a cluster."""
+        names = {each.account for each in self.clusters.values()}
+        with contextlib.suppress(AccessKeyError):  # every call and login reports that
+            names.update(key.account for key in self._keys.all() if key.revoked_at is None)
+        self._count, self._counted_at = len(names), time.monotonic()
+        return names
+
+    def quotas(self, account: str) -> Quotas:
+        """Return what the operator has set for an account."""
+        return self.read(QUOTAS).get(account) or Quotas()
+
+    def is_limited(self, account: str) -> bool:
+        """Check whether an account's share is less than the whole."""
+        if time.monotonic() > self._counted_at + RECOUNT_SECONDS:
+            self.all()
+        percent = self.quotas(account).share_percent
+        return self._count > 1 if percent is None else percent < 100
+
+    def share(self, account: str, capacity: int, used_by_others: int = 0) -> int:
+        """Return how much of a resource an account may have.
+
+        By default that is half. So that two accounts cannot take everything, the last eighth is only for those that
+        have less than an equal part.
+        """
+        if not self.is_limited(account):
+            return capacity
+        if (percent := self.quotas(account).share_percent) is not None:
+            return math.ceil(capacity * percent / 100)
+        return math.ceil(min(capacity / 2, max(capacity / self._count, capacity * 7 / 8 - used_by_others)))
+
+    def size(self, journal_key: str) -> Size:
+        """Return the latest known size of a journal's tables."""
+        return max(self.sizes.get(journal_key) or Size(), self.read(SIZES).get(journal_key) or Size())
+
+    def stored_bytes(self) -> Counter[str]:
+        """Return the logical size of each account's clusters. A copy that has not run yet has that of its source."""
+        totals: Counter[str] = Counter()
+        for key, cluster in self.clusters.items():
+            if key == cluster.journal_key and cluster.status not in ("FAILED", "DELETING"):
+                size = self.size(key)
+                totals[cluster.account] += size.size_bytes if size.at else self.source_bytes(cluster)
+        return totals
+
+    def source_bytes(self, copy: Cluster) -> int:
+        """Return the logical size of a cluster's source, or 0 if it has none."""
+        source = self.clusters.get(copy.source.identifier) if copy.source else None
+        return self.size(source.journal_key).size_bytes if source else 0
+
+    def require_clusters(self, account: str, count: int) -> None:
+        """Raise ServiceQuotaExceededException unless an account may have `count` more clusters."""
+        total, capacity = len(self.clusters), self._settings.clusters_max
+        if total + count > capacity:
+            message = f"the service has {total} clusters: delete one, or raise the setting clusters_max"
+            raise over_quota("*", "clusters_max", message)
+        self.all()
+        own, most = sum(each.account == account for each in self.clusters.values()), self.quotas(account).clusters
+        if own + count > (most := self.share(account, capacity, total - own) if most is None else most):
+            raise over_quota("*", "clusters", f"account {account} may have at most {most} clusters. {HINT}")
+
+    def require_bytes(self, account: str, size_bytes: int) -> None:
+        """Raise ServiceQuotaExceededException unless a copy or restore of this size fits an account's quota."""
+        if (most := self.quotas(account).bytes) is not None and self.stored_bytes()[account] + size_bytes > most:
+            raise over_quota("*", "bytes", f"account {account} may store at most {most} bytes. {HINT}")
+
+    def take_connection(self, kind: str, capacity: int, identifier: str) -> Callable[[], None]:
+        """Count one of this host's `capacity` connections of a kind for a cluster's account, or raise SqlError 53300.
+
+        Return the function that releases it.
+        """
+        account = cluster.account if (cluster := self.clusters.get(identifier)) else ""
+        if not self._has_slot(kind, capacity, account):
+            raise SqlError("53300", f"unable to accept connection, the account has too many {kind}", hint=HINT)
+        self._slots[kind][account] += 1
+        return lambda: self._slots[kind].subtract([account])
+
+    def _has_slot(self, kind: str, capacity: int, account: str) -> bool:
+        own, total = self._slots[kind][account], self._slots[kind].total()
+        return total < capacity and own < self.share(account, capacity, total - own)
+
+    @contextlib.contextmanager
+    def calling(self, account: str, capacity: int) -> Iterator[None]:
+        """Count one of at most `capacity` concurrent API calls during the block, or raise ThrottlingException."""
+        if not self._has_slot("calls", capacity, account):
+            raise ApiError("ThrottlingException", "too many calls are already in progress: try again")
+        if rate := self.quotas(account).calls_per_second or CALLS_PER_SECOND * self.is_limited(account):
+            self._calls[account].rate.take(1 / rate, f"account {account} may make {rate} calls per second")
+        self._slots["calls"][account] += 1
+        try:
+            with self.acting_for(account):
+                yield
+        finally:
+            self._slots["calls"][account] -= 1
+
+    @contextlib.contextmanager
+    def acting_for(self, account: str) -> Iterator[None]:
+        """Attribute the current task's changes of a fleet's control state to an account during the block."""
+        with contextlib.ExitStack() as closing:
+            if (task := asyncio.current_task()) not in self._acting:
+                self._acting[task] = account
+                closing.callback(self._acting.pop, task)
+            yield
+
+    def change_queue(self) -> asyncio.Lock:
+        """Return the lock at which the changes of the current task's account wait. The host's own have one too."""
+        return self._calls[self._acting.get(asyncio.current_task(), "")].queue
+
+    def charge_change(self, size_bytes: int) -> None:
+        """Count bytes that the current task is about to commit, or raise ThrottlingException."""
+        if (account := self._acting.get(asyncio.current_task())) and self.is_limited(account):
+            refusal = f"account {account} has changed too many or too large records"
+            self._calls[account].changes.take(size_bytes / CHANGED_BYTES_PER_SECOND, refusal)

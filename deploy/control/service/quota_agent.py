@@ -1,0 +1,104 @@
+"""Reports the usage of a cluster's process to the service, and applies the limits that it gets (`metering`)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import operator
+import os
+import stat
+
+from deploy.control.service.channel import Limits, Metered
+from deploy.server.node.server import Node
+from frontend.offload.channel import Channel
+from frontend.transaction.dpu import DPU_PER_BYTE_STREAMED
+from journal.raft.free_space import COPIES, UNLIMITED
+from storage.mvcc.logical_sizes import database_bytes
+
+REPORT_SECONDS = 0.5
+SPARE_BYTES_MIN = 64 << 10
+"""What each `Limits` allows for DROP, locks and leases, however much disk space the account has taken."""
+
+
+class QuotaAgent:
+    """Works for a started node from now until `finish`."""
+
+    def __init__(self, node: Node, channel: Channel, limits: Limits) -> None:
+        self._node = node
+        self._channel = channel
+        self._wire_limits = node.listener.limits if node.listener is not None else None
+        self._sent = Metered()
+        self._work = self._sent.work
+        self._size: tuple[int, int] | None = None
+        self._temporary_bytes = 0
+        self.apply(limits)
+        self._task = asyncio.create_task(self._run())
+
+    def apply(self, limits: Limits) -> None:
+        """Replace the limits. What the node writes from now on counts against them."""
+        node, disk, services = self._node, self._node.disk, self._node.services
+        self._is_limited = limits.room_bytes < UNLIMITED
+        self._estimate_size()
+        disk.measure()
+        if node.member is not None:
+            size_bytes = (self._size[1] if self._size else 0) + node.replica.machine.staging.bytes_count
+            # The second half of the reserve is left to the control plane.
+            spare_bytes = min(limits.spare_bytes, disk.free_bytes - disk.reserve_bytes // 2)
+            room_bytes = min(COPIES * (limits.size_bytes - size_bytes), limits.room_bytes)
+            node.replica.space.set_quota(room_bytes, max(spare_bytes, SPARE_BYTES_MIN))
+        if services is not None and (overflow := services.options.overflow) is not None:
+            overflow.quota_free_bytes_min = disk.free_bytes - limits.spare_bytes
+        if node.listener is not None and (own := self._wire_limits) is not None:
+            lower = dataclasses.replace(own, connection_count_max=limits.connections, superuser_reserved_count=0)
+            node.listener.limits = lower if limits.connections < own.connection_count_max else own
+
+    def _estimate_size(self) -> None:
+        """Take the size that needs no reading. It includes the old row versions that an open transaction may need."""
+        if self._node.member is not None and (services := self._node.services) is not None:
+            sizes, catalogs = services.view.sizes.version_bytes(), services.view.catalogs.by_database.values()
+            self._size = self._node.replica.frontier.commit_ts, sum(database_bytes(each, sizes) for each in catalogs)
+
+    async def _run(self) -> None:
+        while True:
+            if self._is_limited and (services := self._node.services) is not None:
+                processes = [os.getpid(), *(worker.process.pid for worker in services.workers.running)]
+                self._temporary_bytes = _unnamed_bytes(processes)
+            self.report()
+            await self._channel.drain()
+            await asyncio.sleep(REPORT_SECONDS)
+
+    def report(self) -> None:
+        """Send the work since the last report, unless nothing has changed. The node may have stopped."""
+        if (services := self._node.services) is None or (listener := self._node.listener) is None:
+            return
+        services.usage.poll()
+        totals, tail = services.usage.totals, services.backend.stream
+        streamed = tail.streamed_bytes * DPU_PER_BYTE_STREAMED if tail is not None else 0.0
+        work = totals.compute_dpu, totals.read_dpu, totals.write_dpu, totals.multi_region_write_dpu, streamed
+        state = Metered(self._size, len(listener.connections), self._temporary_bytes)
+        if (state, work) != (self._sent, self._work):
+            added = tuple([max(each, 0.0) for each in map(operator.sub, work, self._work)])
+            size = state.size if state.size != self._sent.size else None
+            self._channel.send(Metered(size, state.connection_count, state.temporary_bytes, added))
+            self._sent, self._work = state, work
+
+    async def finish(self) -> None:
+        """Report the exact size before the node stops, because that stays on the bill while the cluster sleeps."""
+        self._task.cancel()
+        self._estimate_size()
+        if self._size and (sql := self._node.sql) and (sizes := await sql.usage_saver.measure()) is not None:
+            self._size = self._size[0], sum(sizes.values())
+        self.report()
+
+
+def _unnamed_bytes(processes: list[int]) -> int:
+    """Return the size of the temporary files that processes have open. No directory lists those."""
+    sizes, device = {}, os.stat(".").st_dev
+    for process in processes:
+        with contextlib.suppress(OSError), os.scandir(f"/proc/{process}/fd") as entries:  # a worker may have exited
+            for entry in entries:
+                with contextlib.suppress(FileNotFoundError):  # it has just been closed
+                    if not (found := entry.stat()).st_nlink and found.st_dev == device and stat.S_ISREG(found.st_mode):
+                        sizes[found.st_ino] = found.st_size
+    return sum(sizes.values())
