@@ -132,6 +132,11 @@ def run(route: Route, statement: str) -> list[tuple[Any, ...]]:
 
 @pytest.fixture(scope="module")
 def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
+    yield from operate(tmp_path_factory.mktemp("operator"))
+
+
+def operate(home: Path, features: str = "") -> Iterator[Operator]:
+    """Boot empty hosts, yield their operator, and remove them. See `Machine.features`."""
     directory, resolve = Path(tempfile.gettempdir()) / "boreal-test-fleet", socket.getaddrinfo
     directory.mkdir(exist_ok=True)
 
@@ -141,7 +146,9 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
         return resolve(address, *arguments, **options)
 
     with contextlib.closing(Machines(directory, ADDRESSES)) as machines, pytest.MonkeyPatch.context() as patch:
-        made = Operator(machines, tmp_path_factory.mktemp("operator"))
+        made = Operator(machines, home)
+        for machine in machines.all:
+            machine.features = features
         machines.boot()
         patch.setattr(socket, "getaddrinfo", with_dns)
         patch.setenv("no_proxy", "*")

@@ -10,6 +10,7 @@ from deploy.control.fleet.links import Links, Presence, Unavailable, known_addre
 from deploy.control.fleet.state import State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import Trust
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
 
@@ -31,7 +32,7 @@ async def recover(settings: ServiceSettings) -> None:
         links = Links(presence, trust.contexts, tasks)
         closing.push_async_callback(tasks.close)
         closing.push_async_callback(links.endpoint.close)
-        control = Control(state, links, tasks, settings.directory)
+        control = Control(state, links, tasks, settings.directory, Accounts(settings, state.clusters))
         control.on_rows.append(lambda _: trust.update())
         control.on_rows.append(lambda _: links.connect_to(known_addresses(settings, state)))
         links.connect_to(known_addresses(settings, state))

@@ -277,6 +277,8 @@ class _BackupApi:
         for each in self._group(point):
             if each.policy:  # the new cluster has the data without the policy, which would be a way around a Deny
                 caller.require("DeleteClusterPolicy", self._arn(each), each.policy)
+            if each.is_suspended:
+                raise ApiError("InvalidRequestException", f"the operator has suspended cluster {each.identifier}")
         if point.status != "COMPLETED":
             raise ApiError(
                 "InvalidRequestException", f"the recovery point is {point.status}: {point.message or 'wait'}"
@@ -303,7 +305,7 @@ class _BackupApi:
             client_token=request.idempotency_token,
             deletion_protection_enabled=own.is_deletion_protection_enabled,
             kms_encryption_key=own.kms_key_id,
-            backup=BackupSource(point.address, tuple(sources), request.recovery_point_arn),
+            backup=BackupSource(point.address, tuple(sources), request.recovery_point_arn, point.size_bytes),
             peer_regions=peers,
             witness_region=metadata.witness_region,
         )

@@ -159,11 +159,11 @@ class Backups:
                 now, points = time.monotonic(), self._scope.tables.read(POINTS).values()
                 requested = {each.key for each in points if each.status == "CREATING"}
                 usable = [each for each in self._store.all() if each.takes_clients or each.awaits_backup]
-                requested.update(_key(each) for each in usable if each.awaits_backup)
+                requested.update(each.journal_key for each in usable if each.awaits_backup)
                 if not (settings.backup_target or settings.fleet_host or requested):
                     return
-                wanted = [each for each in usable if settings.backup_target or _key(each) in requested]
-                records = {_key(each): each for each in wanted if self._scope.is_in_charge(each)}
+                wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
+                records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}
                 for known in (self.latest, self._errors, erasures, checked_at):
                     for key in known.keys() - records.keys():
                         del known[key]
@@ -197,7 +197,7 @@ class Backups:
             del self._jobs[key]
 
     async def _work(self, record: Cluster) -> None:
-        key, directory = _key(record), self._store.directory(record.identifier)
+        key, directory = record.journal_key, self._store.directory(record.identifier)
         points = self._scope.tables.read(POINTS).values() if self._jobs[key].is_requested else ()
         for point in (requested := [each for each in points if each.key == key and each.status == "CREATING"]):
             await self._take_requested(record, point)
@@ -228,7 +228,7 @@ class Backups:
 
     async def _take_scheduled(self, record: Cluster, *, is_forced: bool) -> str:
         """Bring the cluster's own folder up to date if that is due. Return the error, or ""."""
-        key, directory, now = _key(record), self._store.directory(record.identifier), time.time()
+        key, directory, now = record.journal_key, self._store.directory(record.identifier), time.time()
         last, folder = read_outcome(directory, _KIND), _folder(record)
         position, erased_us = read_position(directory), read_erasure(directory)
         content = f"{self._address(folder)} {position}"
@@ -285,6 +285,7 @@ class Backups:
             new or replace(point, status="FAILED", message="the service's log says why"),
             target=settings.backup_address,
             needs_secret_key=bool(settings.backup_encrypt_to),
+            size_bytes=self._store.accounts.size(point.key).size_bytes,
             completed_at=time.time(),
         )
         if new is not None or self._scope.is_in_charge(record):
@@ -292,7 +293,7 @@ class Backups:
 
     async def _take_last(self, record: Cluster) -> None:
         """Back up a cluster that is DELETING. It is deleted even if that fails, because its disk may be needed."""
-        key, store, settings = _key(record), self._store, self._settings
+        key, store, settings = record.journal_key, self._store, self._settings
 
         async def take() -> bool:
             if error := await self._take_scheduled(record, is_forced=True):
@@ -326,7 +327,7 @@ class Backups:
 
     async def _record(self, record: Cluster) -> None:
         """Record the scheduled backup, and apply the cluster's latest policies and erasure to all its backups."""
-        key, settings, tables, now = _key(record), self._settings, self._scope.tables, time.time()
+        key, settings, tables, now = record.journal_key, self._settings, self._scope.tables, time.time()
         directory, folder = self._store.directory(record.identifier), _folder(record)
         last, erased_us, name = read_outcome(directory, _KIND), read_erasure(directory), folder.rpartition("/")[2]
 
@@ -350,6 +351,7 @@ class Backups:
                     created_at=own.created_at if own else now,
                     status="COMPLETED",
                     is_growing=True,
+                    size_bytes=self._store.accounts.size(key).size_bytes if record.awaits_backup else 0,
                     erased_us=last.erased_us,
                     needs_secret_key=bool(settings.backup_encrypt_to),
                 )
@@ -388,10 +390,6 @@ class Backups:
                     folder, lambda target: target.remove([item.name for item in target.items("")][::-1])
                 )
             await self._update(lambda each: None if each.folder in folders else each)
-
-
-def _key(record: Cluster) -> str:
-    return record.placement or record.identifier
 
 
 def _folder(record: Cluster) -> str:

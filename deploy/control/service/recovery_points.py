@@ -19,14 +19,8 @@ from deploy.control.service.tables import Table
 
 DEFAULT_VAULT = "Default"
 _SOURCE_FIELDS = (
-    "identifier",
-    "account",
-    "region",
-    "witness_region",
-    "policy",
-    "profile",
-    "kms_key",
-    "is_customer_key",
+    *("identifier", "account", "region", "profile"),
+    *("policy", "is_suspended", "kms_key", "is_customer_key"),
 )
 
 
@@ -39,6 +33,7 @@ class RecoveryPoint(msgspec.Struct, frozen=True, kw_only=True):
         target, folder: Where it is. The target is empty until a host has begun.
         role_arn, creation: The role and the call, if StartBackupJob has asked for it.
         is_growing: Scheduled backups still add to it.
+        byte_count, size_bytes: The size of its objects, and the logical size of its tables, if they are known.
         erased_us: The latest erasure that it includes. A restore repeats that erasure.
         needs_secret_key: It is encrypted to `backup_encrypt_to`, so no host can read it.
     """
@@ -58,6 +53,7 @@ class RecoveryPoint(msgspec.Struct, frozen=True, kw_only=True):
     completed_at: float | None = None
     expires_at: float | None = None
     byte_count: int | None = None
+    size_bytes: int = 0
     erased_us: int = 0
     needs_secret_key: bool = False
 

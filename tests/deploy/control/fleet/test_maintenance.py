@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
 import time
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from deploy.control.service.wake_file import read_position
+from deploy.tools.cli.scheduled_check import check
 from tests.bucket import bucket
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 
@@ -50,8 +53,9 @@ def test_verification_yields_and_finds_damage(tmp_path: Path) -> None:
         directory = fleet.data(0) / "clusters" / first["identifier"]
         until(lambda: any(directory.glob("data/boreal-verify-*")))
         assert fleet.run(0, first, "SELECT count(*) FROM t") == [(50000,)]
-        until(lambda: len(list(tmp_path.glob("*/*/clusters/*/maintenance/verification.json"))) == 3)
+        until(lambda: len(list(tmp_path.glob(f"*/*/clusters/{'?' * 26}*/maintenance/verification.json"))) == 3)
         assert not any(host.warnings for host in fleet.status().hosts)
+        fleet.stop(2)  # without the witness, the member cannot be rebuilt yet
         with max(directory.glob("data/view/*.sst"), key=lambda each: each.stat().st_size).open("r+b") as file:
             file.seek(10_000)
             file.write(b"damage")
@@ -59,3 +63,36 @@ def test_verification_yields_and_finds_damage(tmp_path: Path) -> None:
         while "the verification" not in (shown := str(fleet.services[1].call("GetOverview")["fleet"]["problems"])):
             time.sleep(0.2)
         assert first["identifier"] not in shown  # the cluster could be another account's
+        fleet.stop(0)
+        fleet.start(0)
+        until(lambda: f"fail, such as {first['identifier']}" in str(fleet.status().problems))
+        fleet.start(2)
+        until(lambda: {node.number for node in fleet.placement_of(0, first).voters} == {2, 3, 4})
+        assert fleet.run(0, first, "SELECT count(*) FROM t") == [(50000,)]
+
+
+def test_three_hosts_rebuild_damaged_members_but_ignore_a_tenants_rows(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST, idle_seconds=0.3, profile="postgres") as fleet:
+        cluster = fleet.client().create_cluster()
+        directories = [fleet.data(number) / "clusters" / cluster["identifier"] for number in range(3)]
+        fleet.run(0, cluster, "CREATE TABLE p (i int PRIMARY KEY); CREATE TABLE c (i int PRIMARY KEY REFERENCES p)")
+        fleet.run(0, cluster, "SET session_replication_role = replica; INSERT INTO c VALUES (47114711)")
+        assert "has no other host" in boreal("fleet", "drain", fleet.name(1), "--data", fleet.data(0), status=1)
+        fleet.sleep()
+        result = CliRunner().invoke(check, [f"--data={directories[0] / 'data'}"])
+        assert (result.exit_code, "1 violation" in result.output, "47114711" in result.output) == (0, True, False)
+
+        with min(directories[1].glob("data/journal/raft/raft-*")).open("r+b") as file:
+            file.seek(200)
+            file.write(b"damaged!")
+        with fleet.connect(0, cluster) as session, session.transaction():
+            until(lambda: 4 in [node.number for node in fleet.placement_of(0, cluster).voters])
+            running = [f"--data={directories[0] / 'data'}", "--running"]
+            assert CliRunner().invoke(check, running).exit_code == 0
+            fleet.settle()
+            assert fleet.nodes_of(cluster)[-1] == (1, "member")
+            assert fleet.run(1, cluster, "TABLE c") == [(47114711,)]
+            with min(directories[0].glob("data/journal/events/events-*")).open("r+b") as file:
+                file.seek(200)
+                file.write(b"damaged!")
+            assert CliRunner().invoke(check, running).exit_code == os.EX_DATAERR

@@ -1,0 +1,157 @@
+"""A service keeps its backups whole, and AWS's client takes, lists, restores and deletes them.
+
+Method: boto3 against a real service or fleet, whose target is a directory that the tests inspect and damage.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import time
+from pathlib import Path
+from typing import Any
+
+import boto3
+import pytest
+from botocore.config import Config
+from botocore.exceptions import ClientError
+
+from deploy.control.service.background_commands import read_outcome
+from deploy.control.service.wake_file import read_position
+from deploy.server.backup.encryption import EncryptingTarget
+from deploy.server.backup.listing import MARK
+from deploy.server.backup.missing_objects import prepare_rewrite, read_contents
+from deploy.server.backup.target import DirectoryTarget
+from frontend.wire.auth.access_keys import AccessKey
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet, boreal, until
+from tests.deploy.control.service.aws import Service, denying
+
+pytestmark = pytest.mark.timeout(1800)
+ROLE = "arn:aws:iam::000000000000:role/backup"
+
+
+def backup_client(service: Service, key: AccessKey | None = None) -> Any:
+    key, url = key or service.key, service.addresses.api_url
+    credentials = {"aws_access_key_id": key.id, "aws_secret_access_key": key.secret}
+    return boto3.client("backup", EAST, endpoint_url=url, config=Config(proxies={}), **credentials)
+
+
+def back_up(client: Any, cluster: Described) -> Described:
+    request = {"BackupVaultName": "mine", "ResourceArn": cluster["arn"], "IamRoleArn": ROLE, "IdempotencyToken": "once"}
+    job = client.start_backup_job(**request)["BackupJobId"]
+    assert client.start_backup_job(**request)["BackupJobId"] == job
+    while (found := client.describe_backup_job(BackupJobId=job))["State"] == "RUNNING":
+        time.sleep(0.5)
+    assert found["State"] == "COMPLETED"
+    return {"BackupVaultName": "mine", "RecoveryPointArn": found["RecoveryPointArn"]}
+
+
+def restore(service: Service, point: Described, **metadata: str) -> Described:
+    client = backup_client(service)
+    job = client.start_restore_job(RecoveryPointArn=point["RecoveryPointArn"], Metadata=metadata)["RestoreJobId"]
+    while (found := client.describe_restore_job(RestoreJobId=job))["Status"] == "RUNNING":
+        time.sleep(0.5)
+    assert found["Status"] == "COMPLETED", found
+    assert job in [each["RestoreJobId"] for each in client.list_restore_jobs()["RestoreJobs"]]
+    return dict(service.client().get_cluster(identifier=found["CreatedResourceArn"].rpartition("/")[2]))
+
+
+def delete(service: Service, cluster: Described) -> Described:
+    """Delete a cluster, and return its last backup."""
+    dsql = service.client()
+    service.call("DeleteNamedCluster", name=cluster["identifier"], force="true")
+    until(lambda: cluster["arn"] not in str(dsql.list_clusters()["clusters"]))
+    found = backup_client(service).list_recovery_points_by_resource(ResourceArn=cluster["arn"])["RecoveryPoints"]
+    [last] = [each for each in found if each["BackupVaultName"] == "Default"]
+    assert (last["Status"], last.get("StatusMessage")) == ("COMPLETED", None)
+    return {name: last[name] for name in ("BackupVaultName", "RecoveryPointArn")}
+
+
+def run(service: Service, cluster: Described, statement: str) -> list[tuple[Any, ...]]:
+    with service.connect(cluster) as session:
+        cursor = session.execute(statement.encode())
+        return cursor.fetchall() if cursor.description else []
+
+
+def test_incomplete_objects_make_way_for_new_ones(tmp_path: Path) -> None:
+    target = EncryptingTarget(DirectoryTarget(tmp_path))
+    kept = [MARK, "keys/a.json", "events/1-1-1-a-b", "bases/1-1-1/manifest", "bases/1-1-1/1.sst"]
+    for name in (*kept, "events/2-2-2-b-c", "bases/2-2-2/manifest", "bases/2-2-2/1.sst"):
+        target.put(name, [name.encode()])
+    written = read_contents(target)
+    assert not prepare_rewrite(target, written)
+    target.remove([MARK, "keys/a.json", "bases/2-2-2/1.sst"])
+    target.put("events/2-2-2-b-c", [b"cut"])
+    assert prepare_rewrite(target, written)
+    assert [target.read(item.name).decode() for item in target.items("")] == sorted(kept)
+
+
+@pytest.mark.release
+def test_a_lost_folder_is_written_again(tmp_path: Path) -> None:
+    with Service(tmp_path, backup_target=tmp_path / "target", backup_seconds=3, idle_seconds=0.3) as service:
+        run(service, cluster := service.client().create_cluster(), "CREATE TABLE t AS SELECT 1")
+        directory, folder = (
+            each / cluster["identifier"] for each in (service.directory / "clusters", tmp_path / "target")
+        )
+        until(lambda: read_outcome(directory, "backup").content.endswith(f" {read_position(directory) or -1}"))
+        shutil.rmtree(folder)
+        until(lambda: any(folder.glob("events/0*")))
+        [point] = backup_client(service).list_recovery_points_by_resource(ResourceArn=cluster["arn"])["RecoveryPoints"]
+        assert run(service, restore(service, point), "TABLE t") == [(1,)]
+
+
+@pytest.mark.release
+def test_backups_obey_accounts_policies_and_erasure(tmp_path: Path) -> None:
+    (config := tmp_path / "service.toml").write_text("cluster_settings.conflict_window_seconds = 5\n")
+    with Service(tmp_path, "--config", str(config), backup_target=tmp_path / "target") as service:
+        dsql, client = service.client(), backup_client(service)
+        run(service, cluster := dsql.create_cluster(), "CREATE TABLE t AS SELECT 'private'")
+        client.create_backup_vault(BackupVaultName="mine")
+        point = back_up(client, cluster)
+        run(service, cluster, "DELETE FROM t")
+        assert run(service, restore(service, point), "TABLE t") == [("private",)]
+        assert len(client.list_backup_jobs(ByState="COMPLETED")["BackupJobs"]) == 1
+
+        other = backup_client(service, service.new_key(account="222222222222"))
+        assert other.list_recovery_points_by_backup_vault(BackupVaultName="mine")["RecoveryPoints"] == []
+        with pytest.raises(other.exceptions.ResourceNotFoundException):
+            other.start_restore_job(RecoveryPointArn=point["RecoveryPointArn"], Metadata={})
+        with pytest.raises(other.exceptions.ResourceNotFoundException):
+            back_up(other, cluster)
+        with pytest.raises(ClientError, match="AccessDenied"):
+            backup_client(service, service.new_key(actions=["dsql:Get*"])).delete_recovery_point(**point)
+        dsql.put_cluster_policy(identifier=cluster["identifier"], policy=denying("StartRestoreJob"))
+        with pytest.raises(ClientError, match="AccessDenied"):
+            restore(service, point)
+        dsql.delete_cluster_policy(identifier=cluster["identifier"])
+
+        data = service.directory / "clusters" / cluster["identifier"] / "data"
+        boreal("data", "history", "erase", "--before", "now", "--yes", "--data", data)
+        until(lambda: client.describe_recovery_point(**point)["Status"] == "EXPIRED")
+        with pytest.raises(ClientError, match="erased"):
+            restore(service, point)
+        run(service, cluster, "INSERT INTO t VALUES ('last')")
+        copy = restore(service, last := delete(service, cluster))
+        assert run(service, copy, "TABLE t") == [("last",)]
+        assert "private" not in str(run(service, copy, "TABLE sys.journal"))
+        for each in (point, last):
+            client.delete_recovery_point(**each)
+        target = DirectoryTarget(tmp_path / "target")
+        until(lambda: not (target.items("points") or target.items(cluster["identifier"])))
+
+
+@pytest.mark.release
+def test_boto3_backs_up_and_restores_a_multi_region_cluster(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=1, backup_target=str(tmp_path / "target")) as fleet:
+        (first, second), service = fleet.pair(), fleet.services[2]
+        fleet.run(1, second, "CREATE TABLE t AS SELECT 1")
+        began = time.monotonic()
+        point = back_up(backup_client(service), first)
+        print(f"the backup job took {time.monotonic() - began:.1f} s")
+        fleet.run(1, second, "INSERT INTO t VALUES (2)")
+        for each, count in ((point, 1), (delete(service, first), 2)):
+            began = time.monotonic()
+            copy = restore(service, each, peerRegion=json.dumps([OHIO]), witnessRegion=WEST)
+            print(f"the restore job took {time.monotonic() - began:.1f} s")
+            assert fleet.run(0, copy, "SELECT count(*) FROM t") == [(count,)]
+            assert fleet.hosts_of(copy["identifier"]) == {0, 1, 2}
