@@ -67,6 +67,11 @@ def test_twenty_clusters_return_from_s3(operator: Operator, tmp_path: Path, monk
             print(done.stdout)
             assert done.returncode == 0, done.stderr
 
+        def is_on_disk(text: str) -> bool:
+            for each in hosts:
+                each.run("sync -f /var/lib")
+            return any(Disk(each.image, each.image).readable([text]) for each in hosts)
+
         give_credentials()
         operator.deploy()
         for each in hosts:
@@ -84,8 +89,9 @@ def test_twenty_clusters_return_from_s3(operator: Operator, tmp_path: Path, monk
             command=lambda words: hosts[0].run(f"boreal {words} --data {DIRECTORY}"),
             kms_key=f"file:{KEY_FILE}",
             has_zones=True,
+            backup_seconds=60,
             destroy=destroy,
             restore=restore,
-            is_on_disk=lambda text: any(Disk(each.image, each.root).readable([text]) for each in hosts),
+            is_on_disk=is_on_disk,
         )
         lose_and_restore(site, 20)

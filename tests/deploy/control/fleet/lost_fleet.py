@@ -36,6 +36,7 @@ class Site(NamedTuple):
     command: Callable[[str], str]
     kms_key: str
     has_zones: bool
+    backup_seconds: int
     destroy: Callable[[], None]
     restore: Callable[[], None]
     is_on_disk: Callable[[str], bool]
@@ -59,7 +60,7 @@ class Tenant:
         return ServiceClient(self.site.addresses(), self.key["id"], self.key["secret"]).call(operation, **members)
 
     def create(self, number: int) -> str:
-        """Create a cluster, and return its URL. Odd ones have a password, the others a token, a policy and a KMS key."""
+        """Create a cluster, and return its URL. Odd ones have a password, others a token, a policy and a KMS key."""
         is_multi_region = number % 5 < 2 or not self.site.has_zones
         if number % 2:
             self.call("CreateNamedCluster", name=f"shop{number}", multiRegion=is_multi_region)
@@ -117,9 +118,8 @@ def lose_and_restore(site: Site, cluster_count: int) -> None:
     tenants[0].call("DeleteNamedCluster", name="shop999", force="true")
     before, times = [each.clusters() for each in tenants], []
     # The last cluster commits until the loss, so it shows how far the backups lag.
-    fetch(urls[-1], f"INSERT INTO t VALUES ({time.time()})")
-    written_at = time.time()
-    while tenants[cluster_count % 3].backed_up_at() < written_at or not times:
+    while not times or time.time() < times[0] + 1.5 * site.backup_seconds:
+        time.sleep(0.5)
         times.append(time.time())
         fetch(urls[-1], f"INSERT INTO t VALUES ({times[-1]})")
     site.command(f"auth access-key revoke {revoked.key['id']}")
@@ -134,14 +134,14 @@ def lose_and_restore(site: Site, cluster_count: int) -> None:
     with pytest.raises(psycopg.OperationalError, match="does not exist"):
         psycopg.connect(deleted)
     kept = [at for (at,) in fetch(urls[-1], "SELECT at FROM t ORDER BY at")]
-    assert kept[2:] == times[: len(kept) - 2]
+    assert kept[1:] == times[: len(kept) - 1]
     for number, url in enumerate(urls):
         copied = fetch(url, "INSERT INTO t SELECT * FROM t WHERE note IS NOT NULL RETURNING note")
         assert copied == [("" if number % 2 else SECRET,)]
     assert not site.is_on_disk(SECRET)
     print(
-        f"restored {cluster_count} clusters in {seconds:.0f} s; just after a backup, it lacked the last "
-        f"{times[-1] - kept[-1]:.1f} s of commits"
+        f"restored {cluster_count} clusters in {seconds:.0f} s; a backup every {site.backup_seconds} s lacked "
+        f"{times[-1] - max(kept[-1], times[0]):.1f} s of commits"
     )
     written_at = time.time()
     until(lambda: all(each.backed_up_at() > written_at for each in tenants))

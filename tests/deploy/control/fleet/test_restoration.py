@@ -34,8 +34,8 @@ pytestmark = pytest.mark.timeout(1800)
 
 def destroy(fleet: Fleet) -> None:
     fleet.power_off(*fleet.services)
-    for number in range(len(fleet.regions)):
-        until(lambda data=fleet.data(number): shutil.rmtree(data, ignore_errors=True) or not data.exists())
+    for data in map(fleet.data, range(len(fleet.regions))):
+        until(lambda data=data: shutil.rmtree(data, ignore_errors=True) or not data.exists())
 
 
 @pytest.mark.release
@@ -57,6 +57,7 @@ def test_a_lost_fleet_is_restored(tmp_path: Path) -> None:
             command=lambda words: boreal(*words.split(), "--data", fleet.data(0)).partition("\n")[0],
             kms_key=key,
             has_zones=False,
+            backup_seconds=15,
             destroy=lambda: destroy(fleet),
             restore=restore,
             is_on_disk=lambda text: bool(disk.readable([text])),
