@@ -352,7 +352,7 @@ class Backups:
                     status="COMPLETED",
                     is_growing=True,
                     size_bytes=self._store.accounts.size(key).size_bytes if record.awaits_backup else 0,
-                    erased_us=last.erased_us,
+                    erased_us=max(last.erased_us, own.erased_us if own else 0),
                     needs_secret_key=bool(settings.backup_encrypt_to),
                 )
             if own is not None and updated(own) == points.get(name) and not erased_us:
@@ -377,14 +377,24 @@ class Backups:
 
     async def _remove_deleted(self) -> None:
         scope, settings, now = self._scope, self._settings, time.time()
-        await self._update(
-            lambda each: each if scope.group(each.key) else each.closed(now, settings.backup_keep_days, _INCOMPLETE)
-        )
-        own = [each for each in scope.tables.read(POINTS).values() if each.target in ("", settings.backup_address)]
-        if due := [each for each in own if each.is_deleted(now)]:
+
+        def closed_if_gone(point: RecoveryPoint) -> RecoveryPoint:
+            is_open = point.is_growing or point.status == "CREATING"
+            # A cluster whose record is damaged has only its directory, and needs its backup most.
+            if not is_open or scope.group(point.key) or self._store.directory(point.key).exists():
+                return point
+            return point.closed(now, settings.backup_keep_days, _INCOMPLETE)
+
+        def due() -> list[RecoveryPoint]:
+            points = scope.tables.read(POINTS).values()
+            return [each for each in points if each.is_deleted(now) and each.target in ("", settings.backup_address)]
+
+        await self._update(closed_if_gone)
+        if due():
             await scope.require_target([])
+            await scope.tables.refresh()
             needed = {each.backup.address for each in scope.clusters() if each.backup and each.status == "CREATING"}
-            folders = {each.folder for each in due if each.address not in needed}
+            folders = {each.folder for each in due() if each.address not in needed}
             for folder in folders:
                 await self._in_folder(
                     folder, lambda target: target.remove([item.name for item in target.items("")][::-1])
