@@ -102,9 +102,9 @@ class FleetMonitor(Monitor):
             return "this host reaches no cluster's quorum"
         return ""
 
-    async def gauges(self) -> list[Sample]:
+    async def gauges(self, backup_seconds: float) -> list[Sample]:
         """Add the hosts, and the number of clusters by their health."""
-        state, links, found = self._state, self._links, await super().gauges()
+        state, links, found = self._state, self._links, await super().gauges(backup_seconds)
         found.append(("boreal_history_differences", {}, len(await self._differences(True))))
         for name, host in state.hosts.items():
             found.append(("boreal_host_up", {"host": name, "region": host.region}, links.is_up(name)))

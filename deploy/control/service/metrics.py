@@ -19,6 +19,7 @@ from prometheus_client.core import Metric
 
 from deploy.control.service.channel import GAUGES, OPERATOR_GAUGES
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of
+from deploy.control.service.metering import Metering
 from deploy.control.service.monitor import Monitor, Sample
 from deploy.control.service.operations import Caller
 from deploy.control.service.settings import ServiceSettings
@@ -38,6 +39,8 @@ SERVICE_GAUGES = {
     "`degraded` (lacks a voter), `unavailable` (lacks a quorum) or `locked`.",
     "boreal_history_differences": "Findings that this host's files have another history than the fleet's.",
     "boreal_backups_failed": "Clusters whose latest backup by this host has failed.",
+    "boreal_account_quota_ratio": "The used share of each `quota` above 0 that the operator has set for an `account`.",
+    "boreal_accounts_over_disk_share": "Accounts that have used up their share of this host's disk.",
 }
 """The gauges that no node has, with their descriptions."""
 
@@ -55,11 +58,13 @@ class ServiceMetrics:
         store: ClusterStore,
         supervisor: Supervisor,
         monitor: Monitor,
+        metering: Metering,
         certificates: Callable[[], dict[str, float]],
     ) -> None:
         reserve_bytes = settings.cluster_config().retention.disk_reserve_bytes
         self.disk = DiskSpace(settings.directory, None if reserve_bytes < 0 else reserve_bytes)
         self._monitor = monitor
+        self._metering = metering
         self._certificates = certificates
         self._settings = settings
         self._store = store
@@ -82,7 +87,7 @@ class ServiceMetrics:
                 return web.Response(status=408)
             scrape = _Scrape()
             if is_operator := caller.may("GetFleet", self._settings.cluster_arn(DEFAULT_ACCOUNT, "*")):
-                scrape.add([*self._of_host(), *await self._monitor.gauges()])
+                scrape.add([*self._of_host(), *await self._monitor.gauges(self._settings.backup_seconds)])
             for cluster in self._store.all():
                 scrape.add(self._of_node(cluster, caller, is_operator))
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
@@ -95,6 +100,11 @@ class ServiceMetrics:
         yield "boreal_disk_free_bytes", {}, disk.free_bytes
         yield "boreal_disk_room_bytes", {}, max(disk.room_bytes, 0)
         yield "boreal_disk_until_full_seconds", {}, math.inf if (left := disk.seconds_until_full) is None else left
+        yield "boreal_accounts_over_disk_share", {}, len(self._metering.warnings())
+        for account, uses in self._metering.use_by_account().items():
+            for quota, used in uses.items():
+                if most := getattr(self._store.accounts.quotas(account), quota):
+                    yield "boreal_account_quota_ratio", {"account": account, "quota": quota}, used / most
         for setting, expires_at in self._certificates().items():
             yield "boreal_certificate_expires_timestamp_seconds", {"setting": setting}, expires_at
         for (name, labels), value in self._supervisor.activity.totals.items():

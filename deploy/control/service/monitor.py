@@ -6,6 +6,7 @@ The caller has checked the privileges (`named_clusters`). A fleet adds its other
 from __future__ import annotations
 
 import asyncio
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -54,7 +55,7 @@ class Monitor:
         """Return why a load balancer should avoid this host, or "". Its API port is closed while it starts or stops."""
         return ""
 
-    async def gauges(self) -> list[Sample]:
+    async def gauges(self, backup_seconds: float) -> list[Sample]:
         """Return the operator's samples about nodes and backups. Their number does not depend on the clusters."""
         supervisor, counts = self._supervisor, dict.fromkeys(("running", "asleep", "failing", "locked"), 0)
         states = dict.fromkeys(supervisor.failing | self._maintenance.damaged, "failing")
@@ -62,6 +63,11 @@ class Monitor:
         for each in self._store.all():
             counts[states.get(each.identifier, "running" if supervisor.is_running(each.identifier) else "asleep")] += 1
         found: list[Sample] = [("boreal_host_nodes", {"state": state}, count) for state, count in counts.items()]
+        if backups := self._maintenance.backups.values():
+            oldest = min(each.current_at for each in backups)
+            found.append(("boreal_backup_timestamp_seconds", {}, oldest))
+            found.append(("boreal_backup_overdue", {}, time.time() - oldest > 2 * backup_seconds))
+            found.append(("boreal_backups_failed", {}, sum(each.has_failed for each in backups)))
         return found
 
     async def cluster_report(self, peers: list[Cluster]) -> NodeReport:

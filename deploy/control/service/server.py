@@ -206,7 +206,9 @@ async def _serve(
         command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
-        metrics = ServiceMetrics(settings, store, supervisor, monitor, lambda: router.certificates.expiry_times)
+        metrics = ServiceMetrics(
+            settings, store, supervisor, monitor, metering, lambda: router.certificates.expiry_times
+        )
         scope = fleet.backup_scope if fleet else SingleScope(store, lifecycle, tables)
         services = [*_aws_services(settings, calls, tables), backup_service(settings, calls, scope)]
         services.append(AwsService("dsql", BILL_OPERATIONS, metering.ledger.get_bill))

@@ -252,6 +252,27 @@ ALERTS = (
         "critical",
         "{{ $labels.instance }} has changes that the fleet lacks. Run `boreal status` for the details.",
     ),
+    Alert(
+        "BorealBackupFails",
+        "boreal_backups_failed > 0",
+        "30m",
+        "warning",
+        "{{ $labels.instance }} cannot back up {{ $value }} cluster(s). Run `boreal status` for the reason.",
+    ),
+    Alert(
+        "BorealAccountNearQuota",
+        "max by (job, account, quota) (boreal_account_quota_ratio) > 0.9",
+        "15m",
+        "info",
+        "Account {{ $labels.account }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.quota }}.",
+    ),
+    Alert(
+        "BorealDiskShareUsed",
+        "boreal_accounts_over_disk_share > 0",
+        "5m",
+        "warning",
+        "{{ $value }} account(s) have used up their disk space on {{ $labels.instance }}. `boreal status` names them.",
+    ),
 )
 
 

@@ -69,7 +69,7 @@ ROWS = {
         Panel(
             "Last backup",
             "dateTimeFromNow",
-            "When the backup was last up to date. Nodes that are not backed up are not shown.",
+            "When the backup was last up to date. A host shows the oldest of those that it takes.",
             {_INSTANCE: f"1000 * {_now('boreal_backup_timestamp_seconds')}"},
             "stat",
         ),
@@ -99,6 +99,12 @@ ROWS = {
             "short",
             "The nodes on each host. Its log says why one is failing. A locked one lacks its KMS key.",
             {"{{instance}} {{state}}": f"{_now('boreal_host_nodes')} > 0"},
+        ),
+        Panel(
+            "Quotas",
+            "percentunit",
+            "The ten quotas that are closest to their limit. `boreal fleet quota` changes them.",
+            {"{{account}} {{quota}}": f"topk(10, max by (account, quota) ({_now('boreal_account_quota_ratio')}))"},
         ),
     ],
     "Clients": [

@@ -413,8 +413,9 @@ class Authenticator:
             iam = own if caller.endpoint is None else own.at(caller.endpoint)
             if token is not None:
                 return iam.is_revoked(caller, token, self.roles)
-            valid = list(map(_digest, parse_verifiers(self.roles.managed_verifier(caller.user)))) or [b""]
-            return iam.password_refusal(caller) is not None or digest not in valid
+            if iam.password_refusal(caller) is not None:
+                return True
+            return digest not in ([*map(_digest, parse_verifiers(self.roles.managed_verifier(caller.user)))] or [b""])
 
         return is_refused
 
