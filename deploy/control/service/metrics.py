@@ -61,8 +61,7 @@ class ServiceMetrics:
         metering: Metering,
         certificates: Callable[[], dict[str, float]],
     ) -> None:
-        reserve_bytes = settings.cluster_config().retention.disk_reserve_bytes
-        self.disk = DiskSpace(settings.directory, None if reserve_bytes < 0 else reserve_bytes)
+        self.disk = DiskSpace(settings.directory, None)
         self._monitor = monitor
         self._metering = metering
         self._certificates = certificates
