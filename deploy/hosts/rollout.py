@@ -26,6 +26,7 @@ from deploy.hosts.package import ABOUT, CURRENT, RELEASES, Package, describe, pr
 from deploy.hosts.remote import UNIT, Remote, RemoteError, Remotes, RolloutError
 from deploy.server import client_environment
 from deploy.server.certificates import LocalTls
+from deploy.server.client_environment import ENDPOINT_VARIABLES
 from journal.durable_files import replace_file
 from journal.raft.transport import FULL_STOP
 
@@ -296,7 +297,7 @@ class Rollout(Remotes):
         )
         for word in shlex.split(remote.run(f"cat {DIRECTORY}/{client_environment.FILE_NAME}")):
             variable, _, value = word.partition("=")
-            if variable in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_ENDPOINT_URL_DSQL", "CLUSTER_ZONE"):
+            if variable in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", *ENDPOINT_VARIABLES, "CLUSTER_ZONE"):
                 variables[variable] = value
         variables["AWS_CA_BUNDLE"] = str(tls.bundle_file)
         client_environment.publish(variables, self._kept, shows_secret=False)

@@ -16,6 +16,7 @@ from journal.durable_files import replace_file
 
 FILE_NAME = "dsql.env"
 SECRET_VARIABLE = "AWS_SECRET_ACCESS_KEY"
+ENDPOINT_VARIABLES = [f"AWS_ENDPOINT_URL_{name}" for name in ("DSQL", "BACKUP", "CLOUDFORMATION", "CLOUDTRAIL", "STS")]
 
 
 def key_variables(key: AccessKey) -> dict[str, str]:
@@ -91,7 +92,7 @@ def admin_key(keys: AccessKeys, cluster_arn: str) -> AccessKey | None:
     """
     if not keys.all():
         keys.create("admin", account=account_of(cluster_arn))
-    active = (key for key in keys.all() if key.revoked_at is None)
+    active = (key for key in keys.all() if key.can_sign)
     return next((key for key in active if is_allowed(key, "dsql:DbConnectAdmin", cluster_arn, None, None)), None)
 
 

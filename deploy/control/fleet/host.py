@@ -11,9 +11,11 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+import msgspec
 from msgspec.structs import replace
 
 from deploy.control.fleet.admission import HostAdmission, JoinError
+from deploy.control.fleet.audit_copies import AuditCopies
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.control import Control
@@ -37,14 +39,18 @@ from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.service.api import Calls
+from deploy.control.service.audit import Copies, record_action
+from deploy.control.service.audit_store import AuditStore
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.named_clusters import NAME_TAG
+from deploy.control.service.operations import Records
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
-from deploy.control.service.tables import Tables
+from deploy.control.service.tables import FILE_NAME as RECORDS_NAME
+from deploy.control.service.tables import Tables, stored_rows
 from deploy.server.config import ConfigError
 from deploy.server.sandbox.faults import Faults, FaultyNetwork
 from journal.channel import Kind
@@ -126,6 +132,8 @@ class FleetHost:
         )
         self._registry = Registry(settings, control, links, store, loads, monitor)
         self.calls: Calls = self._registry
+        self.records: Records = self._registry
+        self.audit_copies: Copies = AuditCopies(AuditStore(settings.directory, settings.audit_bytes_max), links, tasks)
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
         relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, trust.contexts[1])
@@ -185,7 +193,7 @@ class FleetHost:
     async def leave(self) -> None:
         """Tell the other hosts to send no more clients, and wait for their standbys to take this host's votes."""
         self._links.announce(is_stopping=True)
-        await self._takeover.wait_for_standbys()
+        await asyncio.gather(self._takeover.wait_for_standbys(), self.audit_copies.spread())
 
     async def close(self) -> None:
         """End all connections and background work."""
@@ -214,8 +222,20 @@ class FleetHost:
         self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
         if self._links.is_removed:
             raise Unavailable(f"this host {REMOVED}. {JOIN_HINT}")
+        if self._state.version:
+            await self._adopt_records()
         if self._state.version and self._changes():
             await self._control.transact(lambda: self._admission.commit(self._changes()))
+
+    async def _adopt_records(self) -> None:
+        """Enter the records from before this host joined, except where the fleet has or had one of the same name."""
+        if rows := stored_rows(self._settings.directory):
+            own = {(table, name): msgspec.Raw(body) for table, name, body in rows}
+            await self._control.change(
+                lambda: {key: own[key] for key in own if "/".join(key) not in self._state.digest}
+            )
+            file = self._settings.directory / RECORDS_NAME
+            file.replace(file.with_suffix(".joined"))
 
     def _announce_failures(self) -> None:
         nodes = self._nodes
@@ -225,6 +245,7 @@ class FleetHost:
 
     async def _publish_now(self, _: bool) -> list[str]:
         await self._publish()
+        await self.audit_copies.spread()
         return await self._control.spread()
 
     async def _drain(self, request: tuple[str, bool]) -> bool:
@@ -235,6 +256,8 @@ class FleetHost:
             if len(found) != 1:
                 raise Unavailable(f"the fleet has {len(found) or 'no'} hosts that match {name}")
             await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
+            action = "DrainHost" if is_draining else "CancelDrainHost"
+            await asyncio.to_thread(record_action, self._settings.directory, action, {"host": found[0].name})
 
         await self._control.transact(work)
         return True

@@ -73,7 +73,8 @@ class Registry:
 
         async def run() -> Response:
             # The key was looked up in this host's file, which may not have the revocations of its copy yet.
-            if self._state.keys.get(caller.key.id, caller.key).revoked_at is not None:
+            names = [caller.key.id, *([caller.key.session.role_key_id] if caller.key.session else [])]
+            if any(self._state.keys.get(name, caller.key).revoked_at is not None for name in names):
                 raise ApiError("UnrecognizedClientException", "The security token included in the request is invalid.")
             return await self._operations.call(request, caller)
 

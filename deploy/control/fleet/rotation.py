@@ -113,8 +113,10 @@ class KeyRotation:
             encrypted={fingerprint(each): sender.cipher(each).encrypt(keys.text().encode()) for each in receivers},
         )
         # dsql.env and the commands on a host use the oldest unrestricted key, which this one will be.
-        for old in [key for key in valid if {"*", "dsql:*"} & set(key.actions)][:1]:
-            successor = AccessKey(*new_credentials(), old.principal, old.actions, int(time.time()))
+        unrestricted = [key for key in valid if key.can_sign and {"*", "dsql:*"} & set(key.actions)]
+        roles = {(key.principal, key.trust): key for key in valid if key.trust}  # no client knows their secrets
+        for old in (*unrestricted[:1], *roles.values()):
+            successor = AccessKey(*new_credentials(), old.principal, old.actions, int(time.time()), trust=old.trust)
             changes["key", successor.id] = successor
         for name in absent(state):
             changes |= removal(state, name)

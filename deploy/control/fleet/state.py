@@ -203,6 +203,9 @@ class Digest:
         self._hashes: dict[str, int] = {}
         self.add(rows)
 
+    def __contains__(self, key: str) -> bool:
+        return key in self._hashes
+
     def add(self, rows: Sequence[Row]) -> None:
         """Add rows, oldest first."""
         self.value = self.value_with(rows)

@@ -5,13 +5,13 @@ The service adds up the counters itself. They therefore outlast a cluster's slee
 
 from __future__ import annotations
 
-import time
-import uuid
 from collections import defaultdict
+
+from msgspec.structs import replace
 
 from deploy.control.service.audit import LOGINS_FILE_NAME, AuditLog, Entry, Identity
 from deploy.control.service.channel import LOGINS_MAX, Activity, Login, Series
-from deploy.control.service.clusters import cluster_of
+from deploy.control.service.clusters import SYSTEM, cluster_of
 from deploy.control.service.settings import ServiceSettings
 from frontend.wire.auth.iam import action_for
 
@@ -29,7 +29,7 @@ class ClusterActivity:
         self._counters: defaultdict[str, dict[Series, float]] = defaultdict(dict)
         self._gauges: dict[str, dict[Series, float]] = {}
 
-    async def record(self, identifier: str, activity: Activity) -> None:
+    async def record(self, identifier: str, account: str, activity: Activity) -> None:
         """Apply a report from the process of a cluster."""
         counters = self._counters[identifier]
         for series, increase in activity.increases:
@@ -38,7 +38,9 @@ class ClusterActivity:
             if series in counters or len(counters) < SERIES_MAX or series == _OTHER_ERRORS:
                 counters[series] = counters.get(series, 0) + increase
         self._gauges[identifier] = dict(activity.gauges[:SERIES_MAX])
-        await self._audit.write(*(self._entry(identifier, *each) for each in activity.logins[:LOGINS_MAX]))
+        # The hosts log in to the system cluster for every read of the control state.
+        logins = [each for each in activity.logins[:LOGINS_MAX] if identifier != SYSTEM or each[0].reason]
+        await self._audit.write(*(self._entry(identifier, account, *each) for each in logins))
 
     def values(self, identifier: str, *, is_awake: bool) -> dict[Series, float]:
         """Return a copy of a cluster's counters, with its gauges if it is awake."""
@@ -49,20 +51,15 @@ class ClusterActivity:
         self._counters.pop(identifier, None)
         self._gauges.pop(identifier, None)
 
-    def _entry(self, identifier: str, login: Login, count: int) -> Entry:
+    def _entry(self, identifier: str, account: str, login: Login, count: int) -> Entry:
         is_known = login.principal or not login.reason
-        return Entry(
-            event_time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-            event_source="dsql.amazonaws.com",
-            event_name=action_for(login.role),
-            aws_region=self._region,
-            request_id=str(uuid.uuid4()),
-            source_address=login.address,
-            user_agent="",
+        return replace(
+            Entry.now("dsql.amazonaws.com", action_for(login.role), self._region, login.address),
             read_only=True,
             user_identity=Identity(arn=login.principal) if is_known else None,
             request_parameters={"identifier": cluster_of(identifier), "role": login.role, "database": login.database},
             error_code="AccessDenied" if login.reason else None,
             error_message=login.reason or None,
             event_count=count,
+            recipient_account_id=account,
         )

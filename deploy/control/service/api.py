@@ -1,4 +1,4 @@
-"""Aurora DSQL's API over HTTP.
+"""Aurora DSQL's API, and those of the AWS services around it, over HTTP.
 
     request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
 
@@ -12,18 +12,17 @@ import asyncio
 import logging
 import socket
 import time
-import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
 import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
-from deploy.control.service.audit import AuditLog, Entry, Identity
+from deploy.control.service.audit import AuditLog, Entry, without_secrets
 from deploy.control.service.console import ServiceConsole
 from deploy.control.service.model import (
     ALL_OPERATIONS,
@@ -35,18 +34,20 @@ from deploy.control.service.model import (
     invalid,
 )
 from deploy.control.service.operations import Caller, Response
+from deploy.control.service.protocols import action_of, decode_form, query_error_code, to_xml
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
 from frontend.http.app import request_logger
 from frontend.http.connections import HttpConnections
 from frontend.http.lazy_listener import BACKLOG
-from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 from frontend.wire.auth.sigv4 import InvalidSignature, verify_request
 from frontend.wire.tls import ServerTls
 
 logger = logging.getLogger(__name__)
 
 BODY_BYTES_MAX = 256 << 10
+UNSIGNED_BODY_BYTES_MAX = 24 << 10
 BODY_SECONDS_MAX = 30.0
 DRAIN_SECONDS = 10.0
 CONNECTIONS_MAX = 512
@@ -76,11 +77,15 @@ class AwsService(NamedTuple):
     Attributes:
         name: Its name in signatures, such as `backup`.
         call: Authorizes and carries out a request. It raises ApiError to refuse it.
+        protocol: With `rest`, each operation has a route. The others are in `protocols.py`.
+        unsigned: For each operation that needs no signature, the function that authenticates its request.
     """
 
     name: str
     operations: Mapping[str, Operation]
     call: Callable[[Any, Caller], Awaitable[Response]]
+    protocol: Literal["rest", "query", "json"] = "rest"
+    unsigned: Mapping[str, Callable[[Any], Awaitable[AccessKey]]] = {}
 
 
 @asynccontextmanager
@@ -92,13 +97,14 @@ async def serve_api(
     tls: ServerTls,
     routes: Sequence[web.RouteDef] = (),
     services: Sequence[AwsService] = (),
+    audit: AuditLog | None = None,
 ) -> AsyncIterator[HttpConnections]:
     """Serve the API, the console and further `routes` and `services` on listening sockets.
 
     Yield the connections, whose `tls` can be replaced. Leave the context before the supervisor stops.
     """
     connections = HttpConnections(tls, CONNECTIONS_MAX)
-    handler = _Handler(settings, operations)
+    handler = _Handler(settings, operations, audit or AuditLog(settings.directory, settings.audit_bytes_max))
     application = web.Application(client_max_size=BODY_BYTES_MAX)
     connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
@@ -107,9 +113,9 @@ async def serve_api(
     application.on_shutdown.append(console.close)
     dsql = AwsService("dsql", ALL_OPERATIONS, operations.call)
     for service in (dsql, *services):
-        for name, (method, path, _) in service.operations.items():
+        for name, (method, path, _) in service.operations.items() if service.protocol == "rest" else ():
             application.router.add_route(method, path, partial(handler.handle, service, name))
-    application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, dsql, _UNKNOWN))
+    application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle_other, [dsql, *services]))
     # With decompression, a few megabytes from an unauthenticated client would cost seconds of CPU time.
     runner = web.AppRunner(
         application, access_log=None, logger=request_logger(), shutdown_timeout=DRAIN_SECONDS, auto_decompress=False
@@ -134,42 +140,41 @@ async def _ready(destinations: Destinations, request: web.Request) -> web.Respon
 
 
 class _Handler:
-    def __init__(self, settings: ServiceSettings, operations: Calls) -> None:
+    def __init__(self, settings: ServiceSettings, operations: Calls, audit: AuditLog) -> None:
         self._settings = settings
         self._operations = operations
         self._keys = AccessKeys(settings.access_keys_file)
-        self._audit = AuditLog(settings.directory, settings.audit_bytes_max)
+        self._audit = audit
         self._call_count = 0
         self._minute, self._polls = 0.0, set[bytes]()
         self._turn = asyncio.Lock()
 
+    async def handle_other(self, services: Sequence[AwsService], request: web.Request) -> web.Response:
+        """Handle a request that has no route, for the service that its signature names."""
+        scope = request.headers.get("Authorization", "/sts/aws4_request" if request.path == "/" else "")
+        service = next((each for each in services if f"/{each.name}/aws4_request" in scope), services[0])
+        return await self.handle(service, _UNKNOWN, request)
+
     async def handle(self, service: AwsService, name: str, request: web.Request) -> web.Response:
         authorization = request.headers.get("Authorization", "")
         signed_for = (region for region in self._operations.regions if f"/{region}/{service.name}/" in authorization)
-        entry = Entry(
-            event_time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-            event_source=f"{service.name}.amazonaws.com",
-            event_name=name,
-            aws_region=next(signed_for, self._settings.region),
-            request_id=str(uuid.uuid4()),
-            source_address=request.remote or "",
-            user_agent=_bounded(request.headers.get("User-Agent", "")),
-            read_only=request.method == "GET",
-            request_parameters={"path": _bounded(request.path)},
-        )
+        region, agent = next(signed_for, self._settings.region), _bounded(request.headers.get("User-Agent", ""))
+        entry = Entry.now(f"{service.name}.amazonaws.com", name, region, request.remote or "", agent)
+        entry.read_only, entry.request_parameters = request.method == "GET", {"path": _bounded(request.path)}
         status, headers = 200, {"x-amzn-RequestId": entry.request_id, "Cache-Control": "no-store"}
         try:
             response = await self._call(service, name, request, entry)
-            entry.response_elements = None if entry.read_only else response
+            entry.response_elements = None if entry.read_only else without_secrets(response)
         except Exception as caught:
             error = _as_api_error(caught, entry)
-            entry.error_code = headers["x-amzn-ErrorType"] = error.name
+            code = query_error_code(error) if service.protocol == "query" else error.name
+            entry.error_code = headers["x-amzn-ErrorType"] = code
             entry.error_message = _bounded(str(error))
             status, response = error.status, {"message": entry.error_message, **error.members}
         if name not in POLLED_OPERATIONS or entry.error_code or self._is_first_of_minute(entry):
             await self._audit.write(entry)
-        body = msgspec.json.encode(response)
-        return web.Response(status=status, body=body, headers=headers, content_type="application/json")
+        body, content_type = _encode(service, entry, response)
+        return web.Response(status=status, body=body, headers=headers, content_type=content_type)
 
     def _is_first_of_minute(self, entry: Entry) -> bool:
         if (minute := time.monotonic() // 60) != self._minute or len(self._polls) >= POLLS_MAX:
@@ -188,15 +193,26 @@ class _Handler:
             raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
         except (OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError):  # the last: the client has left
             raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
-        key = verify_request(
-            request.method, request.raw_path, request.headers, body, self._keys, entry.aws_region, service.name
-        )
-        entry.user_identity = Identity(key.id, key.principal, key.account)
-        if name == _UNKNOWN:
-            raise invalid(f"{request.method} {request.path} is not an operation of this API", "unknownOperation")
-        # The signature takes a plus sign literally, unlike a form.
-        query = parse_qsl(request.raw_path.partition("?")[2].replace("+", "%2B"), keep_blank_values=True)
-        entry.request_parameters = decoded = decode_request(service.operations[name], request.match_info, query, body)
+        if service.protocol != "rest":
+            name = request.headers.get("X-Amz-Target", "").rpartition(".")[2] or action_of(body) or name
+        if (operation := service.operations.get(name)) is not None:
+            entry.event_name, entry.read_only = name, operation.method == "GET"
+        if name not in service.unsigned:
+            signed = request.method, request.raw_path, request.headers, body
+            entry.identify(key := verify_request(*signed, self._keys, entry.aws_region, service.name))
+        elif len(body) > UNSIGNED_BODY_BYTES_MAX:
+            raise invalid(f"the body is larger than {UNSIGNED_BODY_BYTES_MAX} bytes", "cannotParse")
+        if operation is None:
+            name = f"{request.method} {request.path}" if name == _UNKNOWN else name
+            raise invalid(f"{name} is not an operation of this API", "unknownOperation")
+        if service.protocol == "query":
+            decoded = decode_form(operation.request, body)
+        else:  # the signature takes a plus sign literally, unlike a form
+            query = parse_qsl(request.raw_path.partition("?")[2].replace("+", "%2B"), keep_blank_values=True)
+            decoded = decode_request(operation, request.match_info if service.protocol == "rest" else {}, query, body)
+        entry.request_parameters = without_secrets(decoded)
+        if name in service.unsigned:
+            entry.identify(key := await service.unsigned[name](decoded))
         if self._call_count >= CALLS_MAX:
             raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
         self._call_count += 1
@@ -208,6 +224,23 @@ class _Handler:
             )
         finally:
             self._call_count -= 1
+
+
+def _encode(service: AwsService, entry: Entry, response: Response) -> tuple[bytes, str]:
+    """Return the body of a response in the service's protocol, and its content type."""
+    name, request_id = entry.event_name, {"RequestId": entry.request_id}
+    if service.protocol == "rest":
+        return msgspec.json.encode(response), "application/json"
+    if service.protocol == "json":
+        typed = {"__type": entry.error_code} if entry.error_code else {}
+        return msgspec.json.encode(response | typed), "application/x-amz-json-1.1"
+    if entry.error_code:
+        response = {
+            "ErrorResponse": {"Error": {"Code": entry.error_code, "Message": entry.error_message}, **request_id}
+        }
+    else:
+        response = {f"{name}Response": {f"{name}Result": response, "ResponseMetadata": request_id}}
+    return to_xml(response).encode(), "text/xml"
 
 
 def _as_api_error(error: Exception, entry: Entry) -> ApiError:

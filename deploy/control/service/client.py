@@ -125,7 +125,7 @@ class ServiceClient:
         addresses = _addresses(directory if (directory / ADDRESSES_NAME).exists() else hosts[0])
         keys = AccessKeys(hosts[0] / ACCESS_KEYS_NAME).all()
         named = [key for key in keys if key.id == _variable("AWS_ACCESS_KEY_ID")]
-        for key in named or [key for key in keys if key.revoked_at is None and {"*", "dsql:*"} & set(key.actions)]:
+        for key in named or [key for key in keys if key.can_sign and {"*", "dsql:*"} & set(key.actions)]:
             return cls(addresses, key.id, key.secret, is_on_host=True)._through(hosts)
         create = shlex.join(["boreal", "auth", "access-key", "create", "NAME", "--data", str(directory)])
         raise ServiceError(f"{directory} has no access key for dsql:*", f"Create one with `{create}`.")
@@ -216,7 +216,7 @@ class ServiceClient:
             **({"AWS_CA_BUNDLE": str(tls.bundle_file)} if found.api_url.startswith("https") else {}),
             "AWS_ACCESS_KEY_ID": self.key_id,
             "AWS_SECRET_ACCESS_KEY": self.secret,
-            "AWS_ENDPOINT_URL_DSQL": found.api_url,
+            **dict.fromkeys(client_environment.ENDPOINT_VARIABLES, found.api_url),
             "CLUSTER_ZONE": found.zone,
         }
 

@@ -70,7 +70,7 @@ class ServiceMetrics:
             raise HttpError("28000", "TLS is required", "Use a URL that starts with https://")
         key_id, secret = basic_credentials(request)
         key = self._keys.find(key_id)
-        if key is None or not hmac.compare_digest(key.secret.encode(), (secret or "").encode()):
+        if key is None or not key.can_sign or not hmac.compare_digest(key.secret.encode(), (secret or "").encode()):
             raise HttpError("28P01", "send the ID and the secret of an active access key with HTTP Basic")
         return Caller(key, request.remote or "", memberships=self._settings.memberships)
 

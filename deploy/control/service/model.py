@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -21,6 +21,7 @@ _TAG_PATTERN = r"^[a-zA-Z0-9_.:/=+\-@ ]*\Z"
 _KINESIS_PATTERN = r"^arn:aws[a-z-]*:kinesis:[a-z0-9-]*:[0-9]{12}:stream/[a-zA-Z0-9_.-]+\Z"
 _ROLE_PATTERN = r"^arn:aws[a-z-]*:iam::[0-9]{12}:role(/[a-zA-Z0-9+=,.@_-]+)+\Z"
 
+Converted = TypeVar("Converted")
 ClusterId = Annotated[str, Meta(pattern=r"^[a-z0-9]{26}\Z")]
 StreamId = ClusterId
 Name = Annotated[str, Meta(min_length=1, max_length=256)]
@@ -44,6 +45,7 @@ class ApiError(BorealError):
         "InvalidSignatureException": 403,
         "MissingAuthenticationTokenException": 403,
         "UnrecognizedClientException": 403,
+        "ChangeSetNotFound": 404,
         "ResourceNotFoundException": 404,
         "ConflictException": 409,
         "ThrottlingException": 429,
@@ -353,9 +355,20 @@ def decode_request(
     for member, (reason, default) in UNSUPPORTED_MEMBERS.items():
         if members.pop(member, None) not in (None, default):
             raise invalid(f"{member} is not supported: {reason}")
+    return convert(members | dict(path), request, request.__name__, is_strict=method in ("POST", "PUT"))
+
+
+def convert(value: object, wanted: type[Converted], name: str, *, is_strict: bool = False) -> Converted:
+    """Validate a value, or raise ApiError. Unless `is_strict`, strings can stand for numbers and booleans."""
     try:
-        return msgspec.convert(members | dict(path), request, strict=method in ("POST", "PUT"))
+        return msgspec.convert(value, wanted, strict=is_strict)
     except msgspec.ValidationError as error:
         problem, _, place = str(error).partition(" - at ")
         problem = problem.replace("`str` matching regex", "a string that matches").replace("\\\\Z", "$")
-        raise invalid(f"invalid {place.replace('$.', '') or request.__name__}: {problem}".replace("`", "")) from error
+        place = place.replace("$.", "").replace("$", name)
+        raise invalid(f"invalid {place or name}: {problem}".replace("`", "")) from error
+
+
+def lower_first(name: str) -> str:
+    """Return a name with its first letter in lower case."""
+    return name[:1].lower() + name[1:]

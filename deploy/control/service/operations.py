@@ -48,29 +48,32 @@ Result = tuple[Cluster, Response]
 
 
 class Caller(NamedTuple):
-    """The key that signed a call, the IP address that the call came from, and the region that it was signed for."""
+    """The key that signed a call, the IP address that the call came from, and the region that it was signed for.
+
+    Attributes:
+        precondition: Runs with each permission check, and so within the call's transaction. It raises to end the call.
+    """
 
     key: AccessKey
     address: str
     region: str = ""
     memberships: Memberships = NO_MEMBERSHIPS
+    precondition: Callable[[], None] | None = None
 
     def may(self, action: str, arn: str, policy: str = "") -> bool:
-        """Check whether the caller may perform `[SERVICE:]ACTION` on a resource that has this policy document."""
+        """Check whether the caller may perform `dsql:ACTION` on a resource that has this policy document."""
         parsed = parse_policy(policy) if policy else None
-        return is_allowed(self.key, _qualified(action), arn, self.address, parsed, self.memberships)
+        return is_allowed(self.key, f"dsql:{action}", arn, self.address, parsed, self.memberships)
 
     def require(self, action: str, arn: str, policy: str = "") -> None:
         """Raise AccessDeniedException unless the caller may perform the action."""
+        if self.precondition is not None:
+            self.precondition()
         if not self.may(action, arn, policy):
             raise ApiError(
                 "AccessDeniedException",
-                f"User: {self.key.principal} is not authorized to perform: {_qualified(action)} on resource: {arn}",
+                f"User: {self.key.principal} is not authorized to perform: dsql:{action} on resource: {arn}",
             )
-
-
-def _qualified(action: str) -> str:
-    return action if ":" in action else f"dsql:{action}"
 
 
 class Records(Protocol):
@@ -333,7 +336,7 @@ class Operations:
     def _vpc_endpoint(self, request: model.ById, cluster: Cluster, caller: Caller) -> Result:
         """Return the cluster's endpoint, which is private for the clients in `source_vpcs`."""
         return cluster, {
-            "serviceName": f"com.amazonaws.{self._settings.region}.dsql-boreal",
+            "serviceName": vpc_service_name(self._settings.region),
             "clusterVpcEndpoint": self._settings.endpoint(cluster.identifier),
         }
 
@@ -504,6 +507,11 @@ class Operations:
         }
 
 
+def vpc_service_name(region: str) -> str:
+    """Return the name of a region's VPC endpoint service, which is only a label."""
+    return f"com.amazonaws.{region}.dsql-boreal"
+
+
 def _resource(request: model.ById | model.ByArn) -> tuple[str, str | None]:
     """Return the ID or ARN of a request's cluster, and the ID of its stream if it names one."""
     if isinstance(request, model.ById):
@@ -539,10 +547,12 @@ def _identifier(name: str) -> str:
 def receipt_of(request: model.Shape, caller: Caller) -> Receipt | None:
     """Return the receipt of a request that has a client token. Each principal has its own tokens."""
     token = getattr(request, "client_token", None)
-    if token is None:
-        return None
-    content = msgspec.json.encode((type(request).__name__, request), order="sorted")
-    return Receipt(f"{caller.key.principal} {token}", hashlib.sha256(content).hexdigest())
+    return None if token is None else Receipt(f"{caller.key.principal} {token}", digest_of(request))
+
+
+def digest_of(request: model.Shape) -> str:
+    """Return a hash of a request's operation and parameters."""
+    return hashlib.sha256(msgspec.json.encode((type(request).__name__, request), order="sorted")).hexdigest()
 
 
 def is_retry(receipt: Receipt | None, earlier: Receipt | None) -> bool:

@@ -25,6 +25,10 @@ import msgspec
 import sdnotify
 
 from deploy.control.service.api import AwsService, Calls, serve_api
+from deploy.control.service.audit import AuditLog, Copies
+from deploy.control.service.cloudformation.api import CloudFormation
+from deploy.control.service.cloudformation.runner import Runner
+from deploy.control.service.cloudtrail import cloudtrail
 from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.isolation import public_environment
@@ -33,18 +37,19 @@ from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metrics import ServiceMetrics
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import SingleHost
-from deploy.control.service.operations import Operations
+from deploy.control.service.operations import Operations, Records
 from deploy.control.service.restores import Adopter, serve_restore
 from deploy.control.service.router import Router
 from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.control.service.stream_host import StreamHost
+from deploy.control.service.sts import Sts
 from deploy.control.service.supervisor import Destinations, Supervisor
 from deploy.control.service.tables import LocalTables, Tables
 from deploy.server import logs
 from deploy.server.admin.api import SERVICE_SOCKET_NAME
 from deploy.server.certificates import LocalTls, derive_secret, ensure_local_tls
-from deploy.server.client_environment import admin_key, client_variables, publish
+from deploy.server.client_environment import ENDPOINT_VARIABLES, admin_key, client_variables, publish
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import lock
 from deploy.server.node.process import keep_watchdog
@@ -66,6 +71,8 @@ class Fleet(Adopter, Protocol):
 
     calls: Calls
     tables: Tables
+    records: Records
+    audit_copies: Copies
     destinations: Destinations
     on_certificates: Callable[[], None]
 
@@ -197,12 +204,14 @@ async def _serve(
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
         routes = ServiceMetrics(settings, store, supervisor).routes
-        services = _aws_services(settings, calls, tables)
+        audit = AuditLog(settings.directory, settings.audit_bytes_max, copies=fleet.audit_copies if fleet else None)
+        stacks = Runner(settings, calls, fleet.records if fleet else store, tables, audit)
+        services = _aws_services(stacks)
         api = await closing.enter_async_context(
-            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes, services)
+            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes, services, audit)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
-        tasks.append(spawn(maintenance.run()))
+        tasks += [spawn(maintenance.run()), spawn(stacks.run())]
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
@@ -212,9 +221,9 @@ async def _serve(
         ended.pop().result()  # raises the error of a task that has failed
 
 
-def _aws_services(settings: ServiceSettings, calls: Calls, tables: Tables) -> list[AwsService]:
+def _aws_services(stacks: Runner) -> list[AwsService]:
     """Return the services on the API port besides DSQL."""
-    return []
+    return [CloudFormation(stacks).service, Sts(stacks.keys).service, cloudtrail(stacks.audit)]
 
 
 async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncExitStack) -> list[socket.socket]:
@@ -302,7 +311,7 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool, 
         key=key, region=settings.region, host=settings.pg_host, port=settings.pg_port, tls=files
     )
     url = api_url(settings)
-    variables |= {"AWS_ENDPOINT_URL_DSQL": url, "CLUSTER_ZONE": settings.zone}
+    variables |= dict.fromkeys(ENDPOINT_VARIABLES, url) | {"CLUSTER_ZONE": settings.zone}
     if settings.api_uses_tls:
         variables["AWS_CA_BUNDLE"] = str(files.bundle_file)
     addresses = Addresses(

@@ -550,7 +550,7 @@ class Supervisor:
             if isinstance(message, StreamReport | GrantWanted):
                 self.on_stream_message(cluster.identifier, message)
             if isinstance(message, Activity):
-                await self.activity.record(cluster.identifier, message)
+                await self.activity.record(cluster.identifier, record.account, message)
                 continue
             if isinstance(message, Locked):
                 self.locked.add(cluster.identifier)

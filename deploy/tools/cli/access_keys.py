@@ -57,6 +57,9 @@ def access_key() -> None:
     is_flag=True,
     help="Take the ID and the secret from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead of generating them.",
 )
+@click.option("--issuer", metavar="URL", help="Create a role that workloads assume with tokens of this OIDC issuer.")
+@click.option("--subject", "subjects", multiple=True, metavar="PATTERN", help="The tokens' subject. Can be repeated.")
+@option("--audience", default="sts.amazonaws.com", help="The tokens' audience.")
 @click.option("--env", "as_exports", is_flag=True, help="Print `export` commands for a shell.")
 @_json
 def create(
@@ -66,25 +69,36 @@ def create(
     account: str,
     actions: tuple[str, ...],
     imports: bool,
+    issuer: str | None,
+    subjects: tuple[str, ...],
+    audience: str,
     as_exports: bool,
     as_json: bool,
 ) -> None:
     """Create an access key and print its secret, which no other command shows.
 
     The key's principal is arn:aws:iam::ACCOUNT:user/NAME, or arn:aws:iam::ACCOUNT:role/ROLE if NAME is role/ROLE.
+    With --issuer there is no secret: workloads get temporary keys from STS's AssumeRoleWithWebIdentity.
     """
     from deploy.server.client_environment import exports, key_variables
+    from frontend.wire.auth.access_keys import Trust
 
     if as_exports and as_json:
         raise click.UsageError("--env and --json cannot be combined")
+    if (issuer or subjects) and (imports or as_exports or not (issuer and subjects and name.startswith("role/"))):
+        raise click.UsageError(
+            "create a role with `boreal auth access-key create role/NAME --issuer URL --subject PATTERN`"
+        )
+    trust = Trust(issuer, audience, subjects) if issuer else None
     key_id, secret = key_from_environment() if imports else (None, None)
     if imports and file is None:  # this precedes the first start
         (data or _default_directory()).mkdir(0o700, parents=True, exist_ok=True)
     keys = _open(data, file)
-    key = keys.create(name, account=account, actions=actions, key_id=key_id, secret=secret)
+    key = keys.create(name, account=account, actions=actions, key_id=key_id, secret=secret, trust=trust)
+    _audit(keys, "CreateAccessKey", key)
     click.echo(f"the key is in {keys.path}", err=True)
     # The caller already has an imported secret, and the output may be the log of a CI job.
-    fields = _fields(key) if imports else {**_fields(key), "secret": key.secret}
+    fields = _fields(key) if imports or trust else {**_fields(key), "secret": key.secret}
     if as_exports:
         click.echo(exports(key_variables(key)), nl=False)
     elif as_json:
@@ -110,7 +124,8 @@ def list_keys(data: Path | None, file: Path | None, as_json: bool) -> None:
         return
     listing = table("ID", "principal", "actions", "created", "revoked")
     for key in keys:
-        listing.add_row(key.id, key.principal, ", ".join(key.actions), _time(key.created_at), _time(key.revoked_at))
+        principal = "\n".join([key.principal, *(f"{name}: {text}" for name, text in _trust(key).items())])
+        listing.add_row(key.id, principal, ", ".join(key.actions), _time(key.created_at), _time(key.revoked_at))
     show(listing)
 
 
@@ -120,14 +135,29 @@ def list_keys(data: Path | None, file: Path | None, as_json: bool) -> None:
 @_file
 @_json
 def revoke(key_id: str, data: Path | None, file: Path | None, as_json: bool) -> None:
-    """Revoke an access key.
+    """Revoke an access key, a temporary key, or a role with all its temporary keys.
 
     Its tokens and requests are refused from now on, and its sessions and change streams end within seconds.
     """
     keys = _open(data, file)
     key = keys.revoke(key_id)
+    _audit(keys, "RevokeAccessKey", key)
     _publish(keys)
     click.echo(json.dumps(_fields(key)) if as_json else f"revoked {key.id} of {key.principal}")
+
+
+def _audit(keys: AccessKeys, action: str, key: AccessKey) -> None:
+    """Write an audit entry, if the keys are those of a service."""
+    from deploy.control.service.audit import record_action
+
+    if (keys.path.parent / "clusters").is_dir():
+        details = {"accessKeyId": key.id, "principal": key.principal, "actions": " ".join(key.actions)}
+        record_action(keys.path.parent, action, details | _trust(key), account=key.account)
+
+
+def _trust(key: AccessKey) -> dict[str, str]:
+    trust = key.trust
+    return {"issuer": trust.issuer, "audience": trust.audience, "subjects": " ".join(trust.subjects)} if trust else {}
 
 
 def _publish(keys: AccessKeys) -> None:
@@ -183,7 +213,7 @@ def _open(data: Path | None, file: Path | None) -> AccessKeys:
 
 def _fields(key: AccessKey) -> dict[str, object]:
     times = {"created_at": _time(key.created_at), "revoked_at": _time(key.revoked_at)}
-    return {"id": key.id, "principal": key.principal, "actions": key.actions, **times}
+    return {"id": key.id, "principal": key.principal, "actions": key.actions, **times, **_trust(key)}
 
 
 def _time(seconds: float | None) -> str | None:

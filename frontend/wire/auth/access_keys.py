@@ -3,6 +3,9 @@
 Signature Version 4 is symmetric, so a node that verifies a signature must hold the secret. Keys therefore live in a
 file of mode 0600 and never in the journal, from where they would reach sys.journal, change streams and backups. The
 file is read for every lookup, so a change takes effect immediately in every process that uses it.
+
+A key with a `Trust` is a role for workloads, and signs nothing itself. Temporary keys are not stored: the ID of one
+names its role's key, its expiry and its session, and its secret is the HMAC of that ID under the role's secret.
 """
 
 from __future__ import annotations
@@ -10,12 +13,13 @@ from __future__ import annotations
 import base64
 import difflib
 import fcntl
+import hmac
 import os
 import re
 import secrets
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 
@@ -34,13 +38,18 @@ ACTIONS = tuple(f"dsql:{name}" for name in (
     "UpdateCluster", "UpdateClusterRecoveryConfiguration", "DeleteCluster", "PutClusterPolicy", "GetClusterPolicy",
     "DeleteClusterPolicy", "TagResource", "UntagResource", "ListTagsForResource", "GetVpcEndpointServiceName",
     "GetFleet",  # shows the hosts in the console, but only to a key of DEFAULT_ACCOUNT
+    "GetStack", "UpdateStack", "LookupEvents",  # CloudFormation and CloudTrail
     # Boreal has no operation that needs the rest, but a policy that was written for DSQL may name them.
     "CreateStream", "GetStream", "ListStreams", "UpdateStream", "DeleteStream", "PutMultiRegionProperties",
     "PutWitnessRegion", "AddPeerCluster", "RemovePeerCluster", "StartBackupJob", "GetBackupJob", "StopBackupJob",
     "StartRestoreJob", "GetRestoreJob", "StopRestoreJob", "InjectError",
 ))  # fmt: skip
 
+ISSUER_PATTERN = r"(https://[\w.:\[\]-]+|http://(localhost|127\.0\.0\.1)(:\d+)?)(/[!-~]*)?"
+_SESSION_ID = re.compile(r"(\w+)_([0-9A-F]{9})[0-9A-F]{12}_([A-Z2-7]{4,103})", re.ASCII)
+
 _FORMATS = {
+    "issuer": (ISSUER_PATTERN, "a URL that starts with https://"),
     "name": (r"(role/)?[\w+=,.@-]{1,64}", "1 to 64 letters, digits and characters of +=,.@_-, optionally after role/"),
     "account": (r"\d{12}", "12 digits"),
     "action": (ACTION_PATTERN, "a name or pattern such as dsql:DbConnect or dsql:*"),
@@ -54,6 +63,22 @@ class AccessKeyError(BorealError):
     """An access key cannot be created or revoked, or the file of keys is invalid. The message contains no secret."""
 
     sqlstate = "F0000"
+
+
+class Trust(msgspec.Struct, frozen=True):
+    """The OpenID Connect tokens with which a role can be assumed. `subjects` are patterns."""
+
+    issuer: str
+    audience: str
+    subjects: tuple[str, ...]
+
+
+class RoleSession(msgspec.Struct, frozen=True):
+    """What the ID of a temporary key says. `expires_at` is in seconds since the Unix epoch."""
+
+    role_key_id: str
+    expires_at: int
+    name: str
 
 
 class AccessKey(msgspec.Struct, frozen=True):
@@ -72,6 +97,8 @@ class AccessKey(msgspec.Struct, frozen=True):
     actions: tuple[str, ...]
     created_at: float
     revoked_at: float | None = None
+    trust: Trust | None = None
+    session: RoleSession | None = None
 
     def __repr__(self) -> str:
         return f"<access key {self.id} of {self.principal}>"
@@ -80,6 +107,31 @@ class AccessKey(msgspec.Struct, frozen=True):
     def account(self) -> str:
         """Return the 12-digit account of the key's user."""
         return account_of(self.principal)
+
+    @property
+    def can_sign(self) -> bool:
+        """Check whether new signatures of this key are valid."""
+        return self.revoked_at is None and (self.session.expires_at > time.time() if self.session else not self.trust)
+
+    def new_session(self, name: str, seconds: int) -> AccessKey:
+        """Return a temporary key of this role for a session name of 2 to 64 ASCII characters."""
+        session = RoleSession(self.id, int(time.time()) + seconds, name)
+        encoded = base64.b32encode(name.encode()).decode().rstrip("=")
+        return _derived(self, f"{self.id}_{session.expires_at:09X}{secrets.token_hex(6).upper()}_{encoded}", session)
+
+
+def _derived(role: AccessKey, key_id: str, session: RoleSession) -> AccessKey:
+    secret = hmac.digest(role.secret.encode(), key_id.encode(), "sha256").hex()[:40]
+    return msgspec.structs.replace(role, id=key_id, secret=secret, session=session)
+
+
+def _temporary(keys: dict[str, AccessKey], key_id: str) -> AccessKey | None:
+    """Return the temporary key with this ID, if there can be one. It counts as revoked if its role is."""
+    if (found := _SESSION_ID.fullmatch(key_id)) and (role := keys.get(found[1])) and role.trust:
+        with suppress(ValueError):
+            name = base64.b32decode(found[3] + "=" * (-len(found[3]) % 8)).decode()
+            return _derived(role, key_id, RoleSession(role.id, int(found[2], 16), name))
+    return None
 
 
 def new_credentials() -> tuple[str, str]:
@@ -142,8 +194,11 @@ class AccessKeys:
         return list(self._read().values())
 
     def find(self, key_id: str) -> AccessKey | None:
-        """Return the key with this ID, or None if there is none or it has been revoked."""
-        key = self._read().get(key_id)
+        """Return the key with this ID, or None if there is none or it has been revoked.
+
+        Expiry ends nothing that a key has started, so a caller that authenticates must also check `can_sign`.
+        """
+        key = (keys := self._read()).get(key_id) or _temporary(keys, key_id)
         return key if key is not None and key.revoked_at is None else None
 
     def create(
@@ -154,6 +209,7 @@ class AccessKeys:
         actions: Sequence[str] = ("dsql:*",),
         key_id: str | None = None,
         secret: str | None = None,
+        trust: Trust | None = None,
     ) -> AccessKey:
         """Add a key durably and return it. The ID and the secret are random unless they are given.
 
@@ -169,19 +225,22 @@ class AccessKeys:
         new_id, new_secret = new_credentials()
         key_id, secret = new_id if key_id is None else key_id, new_secret if secret is None else secret
         given = [("name", name), ("account", account), ("access key ID", key_id), ("secret", secret)]
+        given += [("issuer", trust.issuer)] if trust else []
         for what, text in given + [("action", action) for action in actions]:
             pattern, description = _FORMATS[what]
             if not re.fullmatch(pattern, text, re.ASCII):
                 raise AccessKeyError(f"invalid {what}: it must be {description}")
         require_known_actions(actions, AccessKeyError)
         principal = f"arn:aws:iam::{account}:{name if '/' in name else f'user/{name}'}"
-        key = AccessKey(key_id, secret, principal, tuple(actions), int(time.time()))
+        key = AccessKey(key_id, secret, principal, tuple(actions), int(time.time()), trust=trust)
         with self._changing() as keys:
             present = keys.setdefault(key_id, key)
             if present != msgspec.structs.replace(key, created_at=present.created_at):
                 raise AccessKeyError(f"access key {key_id} already exists, or existed and was revoked")
             if len(keys) > KEYS_MAX:
-                revoked = next((each for each in keys.values() if each.revoked_at is not None), None)
+                # Forgetting a temporary key before its expiry would undo its revocation.
+                others = (each for each in keys.values() if not each.session or each.session.expires_at < time.time())
+                revoked = next((each for each in others if each.revoked_at is not None), None)
                 if revoked is None:
                     raise AccessKeyError(f"there are already {KEYS_MAX} access keys; revoke one first")
                 del keys[revoked.id]
@@ -190,15 +249,19 @@ class AccessKeys:
     def revoke(self, key_id: str) -> AccessKey:
         """Revoke a key durably, erase its secret, and return it.
 
+        A role's key takes with it those with the same trust, because a fleet's rotation makes such copies.
+
         Raises:
             AccessKeyError: There is no such key.
             OSError: The file cannot be written.
         """
         with self._changing() as keys:
-            if key_id not in keys:
+            if (key := keys.get(key_id) or _temporary(keys, key_id)) is None:
                 raise AccessKeyError(f"there is no access key {key_id} in {self.path}")
-            if keys[key_id].revoked_at is None:
-                keys[key_id] = msgspec.structs.replace(keys[key_id], secret="", revoked_at=int(time.time()))
+            copies = [each for each in keys.values() if (each.principal, each.trust) == (key.principal, key.trust)]
+            for each in copies if key.trust and not key.session else [keys.setdefault(key_id, key)]:
+                if each.revoked_at is None:
+                    keys[each.id] = msgspec.structs.replace(each, secret="", revoked_at=int(time.time()))
         return keys[key_id]
 
     def merge(self, others: Sequence[AccessKey]) -> None:

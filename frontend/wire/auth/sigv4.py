@@ -6,8 +6,8 @@ A login token is a presigned URL without its scheme. It names a key and an actio
          &X-Amz-Date=…&X-Amz-Expires=900&X-Amz-SignedHeaders=host[&X-Amz-Security-Token=…]&X-Amz-Signature=…
 
 This module establishes who signed; `policies.py` decides what that key may do. A session token is covered by the
-signature and has no other meaning, because Boreal issues no temporary credentials. botocore can sign but not verify,
-and takes longer to import than a node takes to start.
+signature and has no other meaning, because the ID of a temporary key says all about it. botocore can sign but not
+verify, and takes longer to import than a node takes to start.
 
 Source: "Create a signed AWS API request" in the AWS Identity and Access Management User Guide.
 """
@@ -198,7 +198,9 @@ def _verify(
     if scope != _scope(date, region, service):
         raise InvalidSignature(f"Credential should be scoped to a valid region, such as {region}, and to '{service}'.")
     key = keys.find(key_id)
-    if key is None:
+    if key is not None and key.session is not None and not key.can_sign:
+        raise InvalidSignature("The security token included in the request is expired", "ExpiredTokenException")
+    if key is None or not key.can_sign:
         raise InvalidSignature("The security token included in the request is invalid.", "UnrecognizedClientException")
     if not hmac.compare_digest(request.signature(key.secret, date, region, service).encode(), signature.encode()):
         raise InvalidSignature(

@@ -67,7 +67,7 @@ class Service:
         """Return a client that does not retry, for `key` or else the service's first key."""
         key = key or self.key
         return _SESSION.client(
-            "dsql",
+            options.pop("service_name", "dsql"),
             aws_access_key_id=key.id,
             aws_secret_access_key=key.secret,
             config=Config(retries={"total_max_attempts": 1}, parameter_validation=parameter_validation, proxies={}),

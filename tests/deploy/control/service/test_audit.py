@@ -1,4 +1,4 @@
-"""The audit log is bounded, and unauthenticated callers cannot push other entries out of it."""
+"""The audit log is bounded, no caller can push out another's entries, and hosts can copy it."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import pytest
 
 from deploy.control.service import audit
 from deploy.control.service.audit import UNAUTHENTICATED_PER_MINUTE_MAX, AuditLog, Entry, Identity
+from deploy.control.service.audit_store import SHARE, AuditStore
 
 ALICE = Identity("KEY", "arn:aws:iam::000000000000:user/alice", "000000000000")
 
@@ -38,3 +39,24 @@ def test_a_flood_is_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     entries = [json.loads(line) for line in (tmp_path / "audit.log").read_text().splitlines()[1:]]
     assert len(entries) == UNAUTHENTICATED_PER_MINUTE_MAX + 1
     assert (entries[-1]["userIdentity"]["arn"], entries[-1]["unauthenticatedCallsOmitted"]) == (ALICE.arn, 7)
+
+
+def bodies(store: AuditStore, account: str) -> list[bytes]:
+    return [entry.body for entry in store.before(account, (1 << 62, "", 0), 0, b"{")]
+
+
+def test_entries_push_out_only_those_of_their_account_and_kind(tmp_path: Path) -> None:
+    store = AuditStore(tmp_path, 12 * SHARE)
+    flood = [("b", "login", b"{%d}" % number) for number in range(10, 100)]
+    store.append([("a", "login", b"{a}"), ("b", "change", b"{b}"), *flood], is_durable=False)
+    assert (bodies(store, "a"), bodies(store, "b")) == ([b"{a}"], [b"{99}", b"{98}", b"{97}", b"{b}"])
+
+
+def test_entries_reach_a_host_through_another_once(tmp_path_factory: pytest.TempPathFactory) -> None:
+    first, second, third = (AuditStore(tmp_path_factory.mktemp("host"), 1 << 20) for _ in range(3))
+    first.append([("a", "change", b"{1}")], is_durable=False)
+    second.append([("a", "change", b"{2}")], is_durable=False)
+    second.merge(late := first.after(second.positions()))
+    third.merge(second.after(third.positions()))
+    third.merge(late)
+    assert (bodies(third, "a"), third.after(second.positions())) == ([b"{2}", b"{1}"], [])
