@@ -20,6 +20,9 @@ from typing import Protocol
 
 from journal.frames import PeerReader
 
+CONNECT_SECONDS_MAX = 2.0
+"""How long a node waits for a TCP connection. A new attempt notices a healed network sooner than a retransmission."""
+
 ConnectionHandler = Callable[[PeerReader, asyncio.StreamWriter], Awaitable[None]]
 
 

@@ -22,6 +22,7 @@ from msgspec import Meta
 from msgspec.structs import asdict, astuple, fields
 
 from deploy.server.logs import LogFormat
+from frontend.stream.destinations import ANYWHERE, Destinations
 from journal import system
 from journal.configuration import MEMBERS_MAX, Peer, split_host
 from journal.errors import BorealError
@@ -289,6 +290,8 @@ class AccessSettings(msgspec.Struct, frozen=True):
             `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
         endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
         endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
+        webhook_destinations_allowed: The networks (`10.1.0.0/16`) and host names (`*.example.com`) that webhooks may
+            reach. A name allows only public addresses.
         disposable: Let rollback-only sessions commit, but not use AS OF. Their other restrictions stay. Set this only
             on a branch that will be deleted, as `boreal mcp --branch-from` does.
     """
@@ -308,6 +311,7 @@ class AccessSettings(msgspec.Struct, frozen=True):
     cluster_arn: ClusterArn | Literal[""] = ""
     endpoint: HostName | Literal[""] = ""
     endpoint_domain: HostName = "on.aws"
+    webhook_destinations_allowed: tuple[str, ...] = ANYWHERE
     disposable: bool = False
 
 
@@ -632,7 +636,10 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")
     try:
         converted = msgspec.convert(values, model, strict=strict)
-    except msgspec.ValidationError as error:
+        Destinations(
+            re.sub("{account}|{region}", "x", each) for each in getattr(converted, "webhook_destinations_allowed", ())
+        )
+    except ValueError as error:
         raise ConfigError(f"{source}: {error}") from error
     for name in getattr(converted, "optimizations_off", ()):
         if name != "all" and name not in optimizations.NAMES:
@@ -659,6 +666,7 @@ def _from_text(key: str, text: str, source: str) -> object:
         "kms_keys_allowed",
         "stream_targets_allowed",
         "stream_roles_allowed",
+        "webhook_destinations_allowed",
         "source_vpcs",
         "organizations",
         "fleet_seeds",

@@ -44,6 +44,8 @@ OUTPUT_COPIES = 2
 """How often output is in memory until it is sent: as the handler wrote it, and as framed or encrypted."""
 PEER_ENDPOINT = "peer_endpoint"
 """The name of `Client.endpoint` in the `get_extra_info` of a request's transport."""
+SOCKET_TRANSPORT = "socket_transport"
+"""The same for the transport that reads the socket."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -182,6 +184,15 @@ class HttpConnection(asyncio.Protocol):
         """Check whether part of an authenticated client's response is still in this process."""
         return self.has_result and self._transport.get_write_buffer_size() > 0
 
+    @property
+    def is_idle_websocket(self) -> bool:
+        """Check whether this is an authenticated WebSocket without buffered input or output."""
+        return (
+            self._is_websocket
+            and self.is_authenticated
+            and not (self._input or self._transport.get_write_buffer_size())
+        )
+
     def begin_request(self, request: web.Request) -> None:
         """Reset the idle timeout, and accept the request's body."""
         self._connections.pending.advance(self._transport)
@@ -296,7 +307,7 @@ class HttpConnection(asyncio.Protocol):
             self._is_served = True
             self._connections.present[self._handler] = self
             below = self._transport if self._channel is None else TlsTransport(self._transport, self._channel)
-            self._handler.connection_made(cast(asyncio.Transport, _PacedTransport(below, self)))
+            self._handler.connection_made(cast(asyncio.Transport, _PacedTransport(below, self, self._transport)))
         self._input += data
         if not self.is_authenticated and self.fed_bytes > LONG_BYTES:
             self._connections.incomplete.grow(self, self.fed_bytes + len(self._input))
@@ -369,9 +380,9 @@ class HttpConnection(asyncio.Protocol):
 class _PacedTransport:
     """The transport as aiohttp sees it, so that its pauses and those of the connection do not cancel each other."""
 
-    def __init__(self, below: asyncio.Transport, connection: HttpConnection) -> None:
+    def __init__(self, below: asyncio.Transport, connection: HttpConnection, raw: asyncio.Transport) -> None:
         self._below = below
-        self._extra = {"peername": connection.peer, PEER_ENDPOINT: connection.endpoint}
+        self._extra = {"peername": connection.peer, PEER_ENDPOINT: connection.endpoint, SOCKET_TRANSPORT: raw}
         self.write, self.is_closing = below.write, below.is_closing  # hot path
         self.pause_reading = partial(connection.set_paused, is_paused=True)
         self.resume_reading = partial(connection.set_paused, is_paused=False)

@@ -13,12 +13,15 @@ in the same order.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import math
 import random
+import socket
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from urllib.parse import urlsplit
 
 import aiohttp
 import msgspec
@@ -28,6 +31,7 @@ from frontend.errors import SqlError, truncated
 from frontend.services.node_state import Services
 from frontend.stream.changes import Part
 from frontend.stream.cursors import Cursor
+from frontend.stream.destinations import SETTING
 from frontend.stream.jsonlines import Format, Line, LineEncoder
 from frontend.stream.selection import Selection, parse_tables
 from frontend.stream.slots import PROGRESS_SECONDS, Slot
@@ -96,44 +100,41 @@ class WebhookSenders:
 
     async def run(self) -> None:
         """Keep the set of running senders up to date until the task is canceled."""
-        timeout = aiohttp.ClientTimeout(total=POST_SECONDS_MAX)
-        headers = {"Content-Type": "application/json", "User-Agent": f"Boreal/{self._version}"}
-        cookies = aiohttp.DummyCookieJar()  # One receiver must not see the cookies of another.
-        async with aiohttp.ClientSession(timeout=timeout, headers=headers, cookie_jar=cookies) as session:
-            try:
-                while True:
-                    self._reconcile(session)
-                    await asyncio.sleep(RECONCILE_SECONDS)
-            finally:
-                for _, task in self._working.values():
-                    task.cancel()
+        try:
+            while True:
+                self._reconcile()
+                await asyncio.sleep(RECONCILE_SECONDS)
+        finally:
+            for _, task in self._working.values():
+                task.cancel()
 
     def _active(self) -> dict[tuple[str, int], Slot]:
         return {(slot.name, slot.created_us): slot for slot in self._slots.all() if slot.is_active_webhook}
 
-    def _sender(self, slot: Slot, session: aiohttp.ClientSession) -> WebhookSender:
-        return WebhookSender(self._services, self._tail, slot, session, self._version, self._is_in_charge)
+    def _sender(self, slot: Slot) -> WebhookSender:
+        return WebhookSender(self._services, self._tail, slot, self._version, self._is_in_charge)
 
-    def _reconcile(self, session: aiohttp.ClientSession) -> None:
+    def _reconcile(self) -> None:
         """Start a sender for each active webhook that lacks one, and cancel all other senders."""
         wanted = self._active() if self._is_in_charge() and not self._services.sessions.draining else {}
         for key in self._working.keys() - wanted.keys():
             self._working.pop(key)[1].cancel()
         for key, slot in wanted.items():
             if key not in self._working or self._working[key][1].done():
-                sender = self._sender(slot, session)
+                sender = self._sender(slot)
                 self._working[key] = sender, asyncio.create_task(sender.run())
 
 
 class WebhookSender:
     """Delivers the messages of one webhook, in order."""
 
+    _session: aiohttp.ClientSession  # during `run`
+
     def __init__(
         self,
         services: Services,
         tail: JournalTailer,
         slot: Slot,
-        session: aiohttp.ClientSession,
         version: str,
         is_in_charge: Callable[[], bool],
     ) -> None:
@@ -142,7 +143,6 @@ class WebhookSender:
         self._slots = services.slots
         self._slot = slot
         self._webhook: Webhook = decode_webhook(slot.definition)
-        self._session = session
         self._version = version
         self._is_in_charge = is_in_charge
         self._reached = self._confirmed = slot.confirmed_lsn
@@ -165,7 +165,13 @@ class WebhookSender:
         delay.
         """
         try:
-            await self._deliver_all()
+            async with aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(socket_factory=self._socket),
+                timeout=aiohttp.ClientTimeout(total=POST_SECONDS_MAX),
+                headers={"Content-Type": "application/json", "User-Agent": f"Boreal/{self._version}"},
+                cookie_jar=aiohttp.DummyCookieJar(),
+            ) as self._session:
+                await self._deliver_all()
         except NodeFatal as error:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "fatal error during webhook delivery", "exception": error}
@@ -178,6 +184,13 @@ class WebhookSender:
         # Such errors rarely pass by themselves, so a node that can sleep need not stay awake for the restart.
         self._retry_at = time.monotonic() + RETRY_SECONDS_MAX
         await asyncio.sleep(RESTART_SECONDS)
+
+    def _socket(self, resolved: aiohttp.AddrInfoType) -> socket.socket:
+        """Return a socket for one address. An earlier check could get another answer from DNS than the connection."""
+        host = urlsplit(self._webhook.url).hostname or ""
+        if not self._services.options.webhook_destinations.allows(host, resolved[4][0]):
+            raise PermissionError(errno.EACCES, f"the setting {SETTING} does not allow its address")
+        return socket.socket(*resolved[:3])
 
     def _open(self, position: int, begin: Cursor) -> tuple[LineEncoder, ChangeReader]:
         """Return the encoder and the reader for the changes after `begin`, the first of which is at `position`."""
@@ -258,6 +271,8 @@ class WebhookSender:
                 failure = f"{response.status} {response.reason}"
         except TimeoutError:
             return f"no response within {POST_SECONDS_MAX:g} s"
+        except (aiohttp.ClientResponseError, aiohttp.ServerDisconnectedError):  # These quote what the server has sent.
+            return "no valid HTTP response"
         except (aiohttp.ClientError, OSError, ValueError) as error:
             failure = str(error) or type(error).__name__
         return "".join([each if each.isprintable() else "?" for each in failure[:ERROR_CHARACTERS_MAX]])

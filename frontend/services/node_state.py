@@ -37,6 +37,7 @@ from frontend.settings.profiles import PROFILES, Profile
 from frontend.sql.ddl.draft import IdentifierAllocator
 from frontend.sql.ddl.sequence_allocator import SequenceAllocator
 from frontend.sql.planner.statistics import Statistics
+from frontend.stream.destinations import ANYWHERE, Destinations
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import Slots
 from frontend.transaction.locks import LockTable
@@ -88,6 +89,7 @@ class NodeOptions:
     column_files: ColumnFiles | None = None
     slot_bytes_max: int = 0
     retention_us: int = 0
+    webhook_destinations: Destinations = field(default_factory=lambda: Destinations(ANYWHERE))
     cluster: str = ""
     is_alone: bool = True
     is_disposable: bool = False

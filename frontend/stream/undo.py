@@ -155,7 +155,7 @@ def _restore_statement(view: StorageView, first: Event, rest: Iterable[Event | N
         for key, _, kind in event.writes if event is not None else ():
             if (table := remaining.get(key[: keys.PREFIX_LENGTH])) is not None:
                 written.add(table.name)
-                if kind == WriteKind.MOVED:  # In the catalog, a rewrite of changed rows looks like TRUNCATE.
+                if kind == WriteKind.MOVED:  # Builds before 0.2.0 recorded a rewrite of changed rows like TRUNCATE.
                     tables.pop(table.oid, None)
     if not tables:
         message = f"{refusal} contained DDL other than DROP TABLE and TRUNCATE"

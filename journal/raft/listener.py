@@ -24,7 +24,6 @@ logger = logging.getLogger(__name__)
 PENDING_CONNECTIONS_MAX = 64
 PENDING_PER_ADDRESS_MAX = 16
 PENDING_SECONDS_MAX = 10.0
-_HANDSHAKE_SECONDS_MAX = 5.0
 _BACKLOG = 128
 _SHORTAGE_SECONDS = 0.05
 """How long to wait for a free file descriptor before retrying accept."""
@@ -83,14 +82,14 @@ class PeerListener:
         reader.introduced = lambda: self._pending.leave(connection)
         accepted: asyncio.Future[asyncio.StreamWriter] = loop.create_future()
         protocol = asyncio.StreamReaderProtocol(reader, lambda _, writer: accepted.set_result(writer), loop)
-        timeout = None if self._tls is None else _HANDSHAKE_SECONDS_MAX
+        timeout = None if self._tls is None else PENDING_SECONDS_MAX
         try:
             await loop.connect_accepted_socket(
                 lambda: protocol, connection.connected, ssl=self._tls, ssl_handshake_timeout=timeout
             )
             await self._handler(reader, await accepted)
         except OSError as error:  # includes ssl.SSLError
-            logger.info("connection on the peer port failed: %s", error)
+            logger.info("connection on the peer port failed: %r", error)
             connection.connected.close()
         finally:
             self._pending.leave(connection)

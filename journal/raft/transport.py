@@ -43,7 +43,7 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
 from journal.configuration import FOUNDER, Added, Peer
-from journal.environment import Environment, Listening
+from journal.environment import CONNECT_SECONDS_MAX, Environment, Listening
 from journal.frames import PeerReader, read_frame, write_frame
 from journal.raft.credentials import certificate_refusal
 from journal.raft.messages import History, SideMessage, decode_message, encode_message
@@ -63,7 +63,8 @@ INBOX_MESSAGES_MAX = 10_000
 UNSENT_BYTES_MAX = 64 << 20
 _HELLO_SECONDS_MAX = 5.0
 _HELLO_BYTES_MAX = 4096
-_CONNECT_SECONDS_MAX = 2.0
+_HANDSHAKE_SECONDS_MAX = 10.0
+"""The limit for a Raft connection with TLS. An overloaded peer must not spend its CPU time on abandoned handshakes."""
 _RETRY_SECONDS = 0.2
 _TURNED_AWAY_SECONDS = 2.0
 _GOODBYE_SECONDS_MAX = 0.5
@@ -225,7 +226,7 @@ async def dial(
     history: Callable[[], History] | None = None,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
-    async with asyncio.timeout(_CONNECT_SECONDS_MAX):
+    async with asyncio.timeout(_HANDSHAKE_SECONDS_MAX if tls and purpose == "raft" else CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
     hello.record_format, hello.node_id, hello.window_us = RECORD_FORMAT, node_id, window_us

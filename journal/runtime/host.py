@@ -9,12 +9,13 @@ import random
 import socket
 import ssl
 import time
+from contextlib import closing
 from pathlib import Path
 
 from journal import system
 from journal.configuration import split_host
 from journal.durable_files import fsync_directory
-from journal.environment import ConnectionHandler, Environment
+from journal.environment import CONNECT_SECONDS_MAX, ConnectionHandler, Environment
 from journal.frames import PeerReader
 from journal.raft import listener
 
@@ -244,9 +245,14 @@ class SystemNetwork:
         reader = PeerReader(loop=loop)
         protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
         name, address = split_host(host)
-        transport, _ = await loop.create_connection(
-            lambda: protocol, address, port, ssl=tls, server_hostname=name if tls else None
-        )
+        async with asyncio.timeout(CONNECT_SECONDS_MAX):  # The caller limits the TLS handshake.
+            transport, _ = await loop.create_connection(lambda: asyncio.Protocol() if tls else protocol, address, port)
+        if tls:
+            if transport.is_closing():
+                raise ConnectionResetError(f"{address}:{port} has closed the connection")
+            with closing(transport):
+                connected = transport.get_extra_info("socket").dup()
+            transport, _ = await loop.create_connection(lambda: protocol, sock=connected, ssl=tls, server_hostname=name)
         writer = asyncio.StreamWriter(transport, protocol, reader, loop)
         _watch(writer)
         return reader, writer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, Index, MaterializedView, Sequence, Table
+from storage.catalog.objects import REWRITE_STEP, CatalogObject, Index, MaterializedView, Sequence, Table
 
 _INTERNAL_FIELDS = {
     "version", "storage", "generation", "row_key", "indexes", "next_index_id", "referenced_by", "index_id",
@@ -32,7 +32,7 @@ def emptied_tables(before: Catalog, after: Catalog) -> dict[int, Table]:
         table.oid: table
         for table in before.all_of(Table)
         if not isinstance(table, MaterializedView)
-        and getattr(after.objects.get(table.oid), "generation", None) != table.generation
+        and (table.oid not in after.objects or (after.table(table.oid).generation - table.generation) % REWRITE_STEP)
     }
 
 

@@ -441,6 +441,9 @@ class Partition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     remainder: int = 0
 
 
+REWRITE_STEP = 1 << 32
+
+
 class Table(Record, frozen=True, kw_only=True, tag="table"):
     """A table.
 
@@ -449,7 +452,7 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
             rewrites assign a new one, so that old snapshots keep reading the old rows.
         generation: Changes when a new storage id holds different rows than the previous one: after TRUNCATE, or when a
             transaction both modified rows and rewrote the table. If only `storage` changes, the rows are the same in a
-            different format.
+            different format. TRUNCATE adds 1, and such a rewrite adds `REWRITE_STEP`.
         row_key: Attribute numbers of the primary key in key order, if rows are stored under it. If empty, rows are
             keyed by a hidden 64-bit row id that is unique and time-ordered (derived from the transaction id and a
             counter).

@@ -31,6 +31,10 @@ def main() -> None:
     from django.contrib.sessions.backends.db import SessionStore
 
     call_command("migrate", run_syncdb=True)
+    for _ in range(19 if os.environ["TARGET"] == "serve" else 0):  # Statements race with the jobs of earlier ones.
+        for table in connection.introspection.table_names():
+            connection.cursor().execute(f"DROP TABLE {table} CASCADE")
+        call_command("migrate", verbosity=0)
     with transaction.atomic():
         editors = Group.objects.create(name="editors")
         editors.permissions.add(Permission.objects.get(codename="change_user"))

@@ -195,6 +195,11 @@ class Registry:
                     f"cluster {each.identifier} has another witnessRegion ({each.witness_region or 'none'}) than this "
                     f"one ({cluster.witness_region or 'none'}): all peers must name the same one"
                 )
+            if each.is_customer_key != cluster.is_customer_key:
+                raise invalid(
+                    f"only one of the clusters {each.identifier} and {cluster.identifier} has a kmsEncryptionKey, but "
+                    "both would store all rows: create the other again with a key"
+                )
         names = {each.identifier for each in group}
         if len(slots) < MEMBERS or any({each.identifier, *each.peers} != names for each in group):
             return {}

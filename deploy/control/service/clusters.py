@@ -342,6 +342,10 @@ class ClusterStore:
             kms_key=cluster.kms_key,
             endpoint=settings.endpoint(cluster_of(cluster.identifier)),
             journal_retention_hours=cluster.journal_retention_hours,
+            webhook_destinations_allowed=tuple(
+                each.format(account=cluster.account, region=settings.region)
+                for each in settings.webhook_destinations_allowed
+            ),
         )
 
     async def asleep_seconds(self, identifier: str) -> float:

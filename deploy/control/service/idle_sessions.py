@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.server.node.server import Node
+from frontend.http.connections import SOCKET_TRANSPORT
 from frontend.offload.channel import Channel
 from frontend.session.state.client import Client, clients_of
 from frontend.wire.connection import PostgresConnection
@@ -47,14 +48,15 @@ class IdleSessions:
             return before != self._seen
         return (
             not node.config.node.is_member  # a stateless gateway must renew the lease on its number
-            or (node.http is not None and node.http.connection_count > 0)
+            or (node.http is not None and not node.http.has_only_idle_websockets)
             or any(not each.idle or each.transport.get_write_buffer_size() for each in connections)
             or any(map(_is_in_use, self._clients))
         )
 
     def stop_reading(self) -> None:
         """Leave the sessions' input in the kernel until `resume_reading`, and call `on_input` when there is any."""
-        self._unread = [each.transport for each in self._connections if not each.transport.is_closing()]
+        transports = [each.transport.get_extra_info(SOCKET_TRANSPORT) or each.transport for each in self._connections]
+        self._unread = [each for each in transports if not each.is_closing()]
         self._selector = selector = selectors.DefaultSelector()
         for transport in self._unread:
             transport.pause_reading()

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+import socket
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
@@ -66,16 +67,18 @@ class KinesisSender(WebhookSender):
         self,
         sql: SqlPart,
         slot: Slot,
-        session: aiohttp.ClientSession,
         stream: Stream,
         ask: Callable[[], Awaitable[Credentials | StreamError]],
     ) -> None:
         assert sql.services.backend.stream is not None
-        super().__init__(sql.services, sql.services.backend.stream, slot, session, VERSION, sql.is_in_charge)
+        super().__init__(sql.services, sql.services.backend.stream, slot, VERSION, sql.is_in_charge)
         self._stream = stream
         self._ask = ask
         self._credentials: Credentials | None = None
         self._attempts = self._webhook.attempts
+
+    def _socket(self, resolved: aiohttp.AddrInfoType) -> socket.socket:
+        return socket.socket(*resolved[:3])  # The service has chosen the URL.
 
     def _open(self, position: int, begin: Cursor) -> tuple[ClusterEncoder, ChangeReader]:
         reader = self._tail.follow(position, None, before_images=True)

@@ -116,6 +116,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         stream_targets_allowed, stream_roles_allowed: The ARNs of the Kinesis streams and of the IAM roles that streams
             may use, as patterns like those of `kms_keys_allowed`. The service assumes the roles with its own
             credentials.
+        webhook_destinations_allowed: As for a node, but empty by default. `{account}` and `{region}` stand for those of
+            the cluster.
         audit_bytes_max: Maximum size of the audit log of API calls, and of that of logins. The oldest entries are
             removed first.
         backup_target: Bucket URL or directory in which every cluster gets a backup. Empty means no backups.
@@ -172,6 +174,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     kms_keys_allowed: tuple[str, ...] = ()
     stream_targets_allowed: tuple[str, ...] = ()
     stream_roles_allowed: tuple[str, ...] = ()
+    webhook_destinations_allowed: tuple[str, ...] = ()
     audit_bytes_max: Annotated[int, Meta(ge=1 << 20)] = 256 << 20
     backup_target: str = ""
     backup_seconds: Annotated[float, Meta(ge=1, le=43_200)] = 3600.0

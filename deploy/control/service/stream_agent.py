@@ -15,8 +15,6 @@ import time
 from functools import partial
 from typing import cast, get_args
 
-import aiohttp
-
 from deploy import VERSION
 from deploy.control.service.kinesis_sender import KinesisSender
 from deploy.control.service.streams import (
@@ -130,9 +128,9 @@ class _StreamSenders(WebhookSenders):
         slots = filter(None, map(self._slots.find, self._live()))
         return {(slot.name, slot.created_us): slot for slot in slots if not (slot.lost or slot.is_paused)}
 
-    def _sender(self, slot: Slot, session: aiohttp.ClientSession) -> KinesisSender:
+    def _sender(self, slot: Slot) -> KinesisSender:
         stream = self._live()[slot.name]
-        return KinesisSender(self._sql, slot, session, stream, partial(self._agent.credentials, stream.identifier))
+        return KinesisSender(self._sql, slot, stream, partial(self._agent.credentials, stream.identifier))
 
     async def _update_slots(self) -> None:
         """Create the slots of new streams. Drop those of ended streams, and those that a copy has inherited."""

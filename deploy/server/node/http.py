@@ -100,6 +100,11 @@ class NodeHttpServer:
         return self._server.connection_count
 
     @property
+    def has_only_idle_websockets(self) -> bool:
+        """Check whether every open connection is an idle WebSocket."""
+        return self.connection_count == sum(each.is_idle_websocket for each in self._server.connections())
+
+    @property
     def repeated_login_count(self) -> int:
         """Return the number of logins on connections that had logged in before."""
         return self._server.repeated_login_count

@@ -585,6 +585,8 @@ class Node:
         error = context.get("exception")
         if isinstance(error, NodeFatal):
             self._fail(error)
+        elif isinstance(error, RuntimeError) and "SSL protocol" in context["message"] and "is closed" in str(error):
+            logger.info("a peer closed its connection during the TLS handshake")  # uvloop still writes to it
         else:
             loop.default_exception_handler(context)
 

@@ -58,6 +58,7 @@ from frontend.session.system.pg_locks import serve_lock_views
 from frontend.settings.profiles import PROFILES
 from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
 from frontend.sql.dsql.rules import MESSAGE_BYTES
+from frontend.stream.destinations import Destinations
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
 from frontend.stream.tail import JournalTailer
 from frontend.types.collations import check_locale_name, initial_locale
@@ -245,6 +246,7 @@ class SqlPart(ABC):
             column_files=column_files,
             slot_bytes_max=config.retention.slot_bytes_max,
             retention_us=self.context.retention_us,
+            webhook_destinations=Destinations(config.access.webhook_destinations_allowed),
             password_use=partial(password_use, self.context),
             access_rules=partial(read_rules, config),
             name_mappings=partial(read_mappings, config.access),

@@ -38,7 +38,7 @@ from msgspec import Meta
 
 from deploy.server.sandbox.timer import ExactTimer
 from journal.configuration import Peer
-from journal.environment import ConnectionHandler, Listening, Network
+from journal.environment import CONNECT_SECONDS_MAX, ConnectionHandler, Listening, Network
 from journal.runtime.host import SystemClock
 
 logger = logging.getLogger(__name__)
@@ -222,13 +222,13 @@ class FaultyNetwork:
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect after the simulated handshake delay.
 
-        If the link is cut, raise TimeoutError after `CUT_SECONDS_MAX`, unless the caller times out first.
+        If the link is cut, raise TimeoutError like a real network.
         """
         faults, name = self._faults, self._faults.peer_at(host, port)
         round_trip = faults.delay_seconds(name) + faults.delay_seconds(name, is_return=True)
         await asyncio.sleep(_ROUND_TRIPS_TO_CONNECT * round_trip)
         if faults.is_cut(name):
-            await asyncio.sleep(CUT_SECONDS_MAX)
+            await asyncio.sleep(CONNECT_SECONDS_MAX)
             raise TimeoutError(f"{name} does not answer (cut)")
         reader, writer = await self._network.connect(host, port, tls)
         link = _Link(faults, name, reader, writer)

@@ -121,7 +121,12 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         jobs = yield from concurrent_index.run_deferred(client, node, arguments)
         result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
     elif isinstance(node, DDL_STATEMENTS):
-        result = yield from client.runner.execute(partial(_run_ddl, client, node, arguments))
+        work = partial(client.runner.execute, partial(_run_ddl, client, node, arguments))
+        # Once the client has a job's ID, the statement can no longer be retried.
+        is_job = isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous
+        result = (
+            yield from client.runner.until_committed(work) if is_job and client.block.statement.is_alone else work()
+        )
         yield TICK  # Each statement of a pipeline begins a new time slice, so a slow one must end its own.
     elif isinstance(node, ast.UnsupportedStatement):
         raise unsupported(node.name)

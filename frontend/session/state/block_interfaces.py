@@ -52,6 +52,7 @@ class Block(Protocol):
 
     session: Owner
     transaction: Transaction | None
+    snapshot_catalog: Catalog
     cross_region_locks: CrossRegionLocks | None
     draft: CatalogDraft | None
     temporary: TemporaryObjects | None

@@ -31,6 +31,7 @@ from frontend.transaction.transaction import Transaction
 from frontend.wire.internal_errors import as_sql_error
 from journal.event import NO_PROVENANCE, Outcome, Verdict
 from storage import waiting
+from storage.catalog.objects import Index, Table
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -52,11 +53,12 @@ class SessionCommit:
 
     Attributes:
         may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
+        blocked_by: The lock that such a retry must wait for, or None.
     """
 
     __slots__ = (
         "_block", "_done", "_failure_share", "_services", "_metadata", "_metadata_catalog", "_metadata_version",
-        "_modes", "_participants", "_proposed_at", "_provenance", "_settings", "may_retry",
+        "_modes", "_participants", "_proposed_at", "_provenance", "_settings", "blocked_by", "may_retry",
     )  # fmt: skip
 
     def __init__(
@@ -68,6 +70,7 @@ class SessionCommit:
         self._modes = modes
         self._participants = participants
         self.may_retry = False
+        self.blocked_by: LockConflict | None = None
         self._done: Done | None = None
         self._proposed_at = 0.0
         self._provenance: Provenance = NO_PROVENANCE
@@ -157,6 +160,8 @@ class SessionCommit:
         except MustRetry:
             return True
         except LockConflict as busy:
+            if self._may_have_lost_to_job(transaction, _verdict_of(busy)):
+                return True  # Only a verdict leads to a retry.
             raise self.error_for(_verdict_of(busy)) from None
         return transaction.lock_manager is not None and transaction.lock_manager.is_remote
 
@@ -169,7 +174,7 @@ class SessionCommit:
                     return  # until the lock manager answers
                 self._services.committer.propose(transaction, self._provenance, self._metadata, self._decided)
             except LockConflict as busy:
-                self._decided(_verdict_of(busy))
+                asyncio.get_running_loop().call_soon(self._decided, _verdict_of(busy), busy)  # not within `start`
             except Exception as error:
                 self._rejected(None, error)
 
@@ -189,7 +194,7 @@ class SessionCommit:
         self._failure_share = float(self._settings.get(COMMIT_FAILURE_SHARE) or 0)
         return self._provenance, self._metadata
 
-    def _decided(self, verdict: Verdict) -> None:
+    def _decided(self, verdict: Verdict, busy: LockConflict | None = None) -> None:
         block = self._block
         done = self._done
         assert done is not None
@@ -202,8 +207,31 @@ class SessionCommit:
             done(None)
         else:
             transaction = block.transaction
-            self.may_retry = transaction is not None and transaction.is_read_committed and verdict.outcome in _TRANSIENT
+            self.may_retry = (
+                transaction is not None
+                and verdict.outcome in _TRANSIENT
+                and (transaction.is_read_committed or self._may_have_lost_to_job(transaction, verdict))
+            )
+            self.blocked_by = busy and LockConflict(busy.key, busy.strength)  # The traceback would keep the writes.
             waiting.start(partial(self.error_for, verdict), self._rejected)  # it may read the conflicting row
+
+    def _may_have_lost_to_job(self, transaction: Transaction, verdict: Verdict) -> bool:
+        """Check whether a statement outside BEGIN has used a table that an index build or a validation may work on.
+
+        Its client expects no conflict, because it has no concurrent transaction. A needless retry is still correct.
+        """
+        if transaction.is_strict or self._block.state.in_block:
+            return False
+        catalog = self._block.snapshot_catalog
+        is_about_schema = verdict.outcome == Outcome.SCHEMA_CONFLICT or bool(transaction.catalog_changes)
+        for each in map(catalog.objects.get, {*transaction.dependencies, *transaction.catalog_changes}):
+            table = catalog.table(each.table) if isinstance(each, Index) else each
+            if isinstance(table, Table) and (
+                not all(index.valid for index in catalog.indexes_of(table))
+                or (is_about_schema and not all(constraint.validated for constraint in table.constraints))
+            ):
+                return True
+        return False
 
     def _rejected(self, error: SqlError | None, failure: BaseException | None) -> None:
         """Report a failed COMMIT, even if building its error has failed too. Only that releases its locks."""

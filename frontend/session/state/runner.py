@@ -215,6 +215,8 @@ class Runner:
         try:
             while True:
                 if is_retry:
+                    if block.commit.blocked_by is not None:
+                        yield from self.retry.wait(block.commit.blocked_by)
                     block.statement.restart_transaction()
                 block.statement.is_alone = True
                 try:

@@ -19,6 +19,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.system_information import WebhookFailureRow, WebhookRow
 from frontend.session.state.clock import POSTGRES_EPOCH_US
 from frontend.stream.changes import TableName
+from frontend.stream.destinations import SETTING
 from frontend.stream.selection import parse_tables
 from frontend.stream.slots import Slot, decode_slot, duplicate_slot_error, encode_slot, guard_key, lost, slot_key
 from frontend.stream.webhooks import (
@@ -94,6 +95,9 @@ def _create(
 ) -> str:
     webhook = Webhook(url, tables, secret or new_secret(), form, attempts)
     check_webhook(webhook)
+    if not client.services.options.webhook_destinations.could_allow(host := urlsplit(url).hostname or ""):
+        hint = f"Ask the operator to add it to the setting {SETTING}."
+        raise SqlError("42501", f'permission denied to send webhooks to "{host}"', hint=hint)
     if tables:
         _require_tables(client, parse_tables(tables))
     key = slot_key(name)

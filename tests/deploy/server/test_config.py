@@ -106,6 +106,7 @@ WRONG_VALUES = {
     "cluster_policy_file": 7,
     "source_vpcs": ["vpc-1=office"],
     "organizations": ["o-1=12"],
+    "webhook_destinations_allowed": ["https://example.com/"],
     "cluster_arn": "arn:aws:dsql:us-east-1:1:cluster/a",
     "endpoint": "host:5432",
     "endpoint_domain": "",

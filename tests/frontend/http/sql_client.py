@@ -75,7 +75,7 @@ def rows_of(port: int, query: str, *login: str, **options: Any) -> Any:
 
 
 @contextmanager
-def bridge(url: str, tls: ssl.SSLContext | None = None) -> Iterator[str]:
+def bridge(url: str, tls: ssl.SSLContext | None = None, server_name: str | None = None) -> Iterator[str]:
     """Forward connections from a local TCP port to the WebSocket at `url`, and yield a connection string for it."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -85,7 +85,10 @@ def bridge(url: str, tls: ssl.SSLContext | None = None) -> Iterator[str]:
                     await socket.send_bytes(data)
             await socket.close()
 
-        async with aiohttp.ClientSession() as session, session.ws_connect(url, ssl=tls or True) as socket:
+        async with (
+            aiohttp.ClientSession() as session,
+            session.ws_connect(url, ssl=tls or True, server_hostname=server_name) as socket,
+        ):
             sending = asyncio.create_task(upward())
             with suppress(ConnectionError), closing(writer):
                 async for frame in socket:

@@ -20,6 +20,7 @@ import psycopg
 import pytest
 
 from deploy.server.certificates import CA_CERTIFICATE, make_authority, make_node
+from frontend.stream.destinations import Destinations
 from frontend.stream.slots import SLOTS_MAX
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.oracle import Oracle
@@ -75,7 +76,7 @@ def test_all_changes_arrive_in_order_despite_failures(server: Server, receiver: 
                 receiver.status = 0
             if number == 150:
                 receiver.status = 503
-                wait_for(lambda: shown_error(connection) in ("503 Service Unavailable", "Server disconnected"))
+                wait_for(lambda: shown_error(connection) in ("503 Service Unavailable", "no valid HTTP response"))
                 receiver.status = 200
             if number == 200:
                 connection.execute("insert into other values (1)")
@@ -234,3 +235,18 @@ def test_one_transaction_cannot_exceed_the_number_of_slots(server: Server) -> No
         many = "select count(sys.create_webhook('h' || g, 'https://x')) from generate_series(0, %s) g"
         with pytest.raises(psycopg.errors.ConfigurationLimitExceeded):
             connection.execute(many, [SLOTS_MAX])
+
+
+def test_a_name_allows_only_public_addresses() -> None:
+    destinations = Destinations(["*.Example.com", "10.1.0.0/16"])
+    public, listed = ["8.8.8.8", "::ffff:8.8.8.8", "2620:fe::fe"], ["10.1.2.3", "::ffff:10.1.2.3"]
+    others = ["127.0.0.2", "0.0.0.0", "10.2.0.1", "169.254.169.254", "100.100.100.200", "::", "::1", "fd00:ec2::254"]
+    others += ["fe80::1%lo", "::ffff:127.0.0.1", "::127.0.0.1", "64:ff9b::a02:1", "2002:7f00:1::"]
+    for host, allowed in {"a.example.com.": public + listed, "a.example.com.evil.org": listed}.items():
+        assert [each for each in public + listed + others if destinations.allows(host, each)] == allowed
+
+
+@pytest.mark.parametrize("entry", ["10.*", "10.0.0.1/8", "example.com:443", ""])
+def test_a_malformed_destination_is_refused(entry: str) -> None:
+    with pytest.raises(ValueError, match="is not like"):
+        Destinations([entry])

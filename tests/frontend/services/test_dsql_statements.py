@@ -80,6 +80,57 @@ def test_create_index_async(connection: Connection, statement: str, name: str, i
     assert value(connection, f"select indisvalid from pg_index where indexrelid = '{name}'::regclass") is True
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("is_extended", [False, True])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "alter table t add c{n} int",
+        "alter table t alter b type varchar(10{n:03})",
+        "create unique index async on t (id, a)",
+        "alter table async t validate constraint c",
+        "drop index i{n}",
+        "update t set a = a + 10",
+        "update t set a = a + 10 where id = 1 returning a",
+        "insert into t values (100 + {n}, 100 + {n})",
+        "truncate t",
+    ],
+)
+def test_a_single_statement_does_not_lose_to_a_job(connection: Connection, statement: str, is_extended: bool) -> None:
+    connection.execute("set default_transaction_isolation = 'repeatable read'")
+    connection.execute("alter table t add constraint c check (id > 0) not valid")
+    for n in range(12):
+        connection.execute(f"create unique index async i{n} on t (a)")
+        time.sleep(n / 4000)
+        cursor = connection.execute(statement.format(n=n), binary=is_extended)
+        assert cursor.description is None or len(cursor.fetchall()) == 1
+        assert not cursor.nextset()
+    if statement.startswith("update"):
+        assert value(connection, "select a from t where id = 1") == 121
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("job", [f"create index async on t (({SLOW}))", "alter table async t validate constraint c"])
+def test_optimistic_ddl_waits_for_a_running_job(connection: Connection, job: str) -> None:
+    connection.execute(f"insert into t select generate_series(4, {SLOW_ROWS // 4})")
+    connection.execute(f"alter table t add constraint c check ({SLOW}) not valid")
+    connection.execute("set default_transaction_isolation = 'repeatable read'")
+    identifier = value(connection, job)
+    for n in range(5):
+        time.sleep(0.02)
+        connection.execute(f"alter table t add c{n} int")
+    assert succeeds(connection, identifier) is True
+
+
+def test_the_end_of_a_job_does_not_abort_a_writer(node: Server, connection: Connection) -> None:
+    connection.execute(f"insert into t select generate_series(4, {SLOW_ROWS // 8})")
+    with node.connect() as writer:
+        job = value(connection, f"create index async on t (({SLOW}))")
+        writer.execute("begin isolation level repeatable read; insert into t values (0)")
+        assert succeeds(connection, job) is True
+        writer.execute("commit")
+
+
 def test_async_as_a_name(connection: Connection) -> None:
     assert connection.execute('create index "async" on t (a)').description is None
     definition = str(value(connection, "select pg_get_indexdef('async'::regclass)"))

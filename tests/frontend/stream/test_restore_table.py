@@ -262,7 +262,8 @@ def test_undo_names_what_it_would_leave_out(db: Connection) -> None:
         undo(db, commit(db, "truncate t; insert into t values (2)"))
     with pytest.raises(errors.FeatureNotSupported, match="DDL other than"):
         undo(db, commit(db, "update t set a = 3; alter table t alter a type text"))
-    for position in 0, 1, 10**30:
+    [(rewritten,)] = rows(db, "select max(position) from sys.schema_changes")
+    for position in 0, 1, rewritten, 10**30:
         with pytest.raises(psycopg.Error, match="is not in the journal|no table"):
             commit(db, f"restore table t before position {position}")
 

@@ -39,7 +39,7 @@ from frontend.transaction.schema_checks import row_range
 from frontend.transaction.transaction import KEY_SHARE, make_readable
 from frontend.transaction.write_buffer import ENTRY_PUT, MOVED
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
+from storage.catalog.objects import REWRITE_STEP, Column, Constraint, Index, Table, is_temporary
 from storage.catalog.partitions import leaves, subtree
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
@@ -337,7 +337,7 @@ def in_new_storage(environment: DdlEnvironment, table: Table, *, only_moves: boo
     changed = any(kind != MOVED and key.startswith(low) for key, (_, kind) in writes.items())
     storage = environment.draft.new_storage_id(table.oid)
     _complete_indexes(environment, table, only_moves)
-    return msgspec.structs.replace(table, storage=storage, generation=table.generation + changed)
+    return msgspec.structs.replace(table, storage=storage, generation=table.generation + changed * REWRITE_STEP)
 
 
 def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table] | tuple[Table, Index]:

@@ -1,18 +1,33 @@
-"""An encrypted cluster of a fleet is moved, and loses its key. The test needs root, to mount a disk."""
+"""Encrypted clusters of a fleet are peered, moved, and lose their key. The tests need root, to mount a disk."""
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import time
 from pathlib import Path
 
 import psycopg
 import pytest
 
-from tests.deploy.control.fleet.fleets import EAST, Fleet, boreal, until
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.control.service.aws import refused
 from tests.deploy.server.keys.places import key_file, mounted_disk
 
 MARK = "r7Qx2LmV9zKd"
+
+
+@pytest.mark.release
+def test_a_cluster_with_a_customers_key_has_no_peer_without_one(tmp_path: Path) -> None:
+    key, witness = key_file(tmp_path / "customer"), {"witnessRegion": WEST}
+    with (
+        mounted_disk(tmp_path, size="1500M") as disk,
+        Fleet(disk.path, EAST, OHIO, WEST, kms_keys_allowed=[key]) as fleet,
+    ):
+        for first, second in itertools.permutations([key, "AWS_OWNED_KMS_KEY"]):
+            peer = fleet.client(EAST).create_cluster(kmsEncryptionKey=first, multiRegionProperties=witness)["arn"]
+            request = {"kmsEncryptionKey": second, "multiRegionProperties": witness | {"clusters": [peer]}}
+            refused("ValidationException", "only one of", fleet.client(OHIO).create_cluster, **request)
 
 
 @pytest.mark.release

@@ -184,7 +184,10 @@ def test_a_damaged_steward_is_replaced(tmp_path: Path, pattern: str) -> None:
 
 
 def test_a_sleeping_cluster_delivers_its_webhook_without_the_host_in_charge(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3) as fleet, socket.socket() as receiver:
+    with (
+        Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3, webhook_destinations_allowed=["127.0.0.1"]) as fleet,
+        socket.socket() as receiver,
+    ):
         receiver.bind(("127.0.0.1", 0))
         cluster, url = fleet.client().create_cluster(), f"http://127.0.0.1:{receiver.getsockname()[1]}"
         fleet.run(0, cluster, "CREATE TABLE t (id int PRIMARY KEY)")

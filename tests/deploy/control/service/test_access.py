@@ -29,6 +29,8 @@ from frontend.wire.auth.access_keys import AccessKeys
 from loadtest.service import ZONE, Service, wait_until
 from tests.deploy.control.service.aws import refused
 from tests.deploy.control.service.test_runtime import wait_until_asleep
+from tests.frontend.http.sql_client import bridge
+from tests.frontend.http.webhook_receiver import Receiver
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.long]
 
@@ -38,6 +40,7 @@ PUBLIC, PRIVATE = "127.0.0.1", "127.0.0.2"
 @pytest.fixture(scope="module")
 def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
     settings = {"profile": "postgres", "source_vpcs": f"vpc-1={PRIVATE}/32", "organizations": "o-1=000000000000"}
+    settings["webhook_destinations_allowed"] = "localhost,*.{account}.{region}.invalid"
     with Service(tmp_path_factory.mktemp("access"), idle_seconds=0.01, wake_seconds_max=300, **settings) as running:
         yield running
     assert "Traceback" not in running.log.read_text()
@@ -91,6 +94,41 @@ def test_sql_over_http_survives_sleep(service: Service, cluster: str) -> None:
     large = post(service, cluster, "SELECT repeat('x', 9000) FROM generate_series(1, 1000)", pause=0.3)
     assert len(large["rows"]) == 1000
     assert post(service, "unknown", "SELECT 1")["error"]["code"] == "08004"
+
+
+def test_an_idle_websocket_survives_sleep(tmp_path: Path) -> None:
+    with Service(tmp_path, awake_max=1, idle_seconds=0.01, wake_seconds_max=120) as service:
+        cluster, other = service.create(), service.create()
+        context = ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"])
+        with (
+            bridge(f"wss://{PUBLIC}:{service.pg_port}/v2", context, f"{cluster}.{ZONE}") as dsn,
+            psycopg.connect(dsn, user="admin", password=service.login(cluster)["password"], autocommit=True) as session,
+        ):
+            session.execute("CREATE TEMPORARY TABLE t (n serial, v text)")
+            for number in (1, 2, 3):
+                service.query(other, "SELECT 1")  # It wakes only after the first cluster has gone to sleep.
+                wait_until_asleep(service, other)
+                added = session.execute("INSERT INTO t (v) VALUES (%s) RETURNING n", ["x" * 100**number])
+                assert added.fetchall() == [(number,)]
+    assert "Traceback" not in service.log.read_text()
+
+
+def test_webhooks_reach_only_allowed_destinations(service: Service, cluster: str) -> None:
+    create = "SELECT sys.create_webhook(%s, %s, 't')"
+    with closing(Receiver()) as receiver, service.connect(cluster) as connection:
+        connection.execute("CREATE TABLE t (id int PRIMARY KEY)")
+        for host in ("127.0.0.1", "[::1]", "2130706433", "localhost@127.0.0.1", "a.000000000000.eu-west-1.invalid"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege, match="webhook_destinations_allowed"):
+                connection.execute(create, ["w", f"http://{host}/"])
+        with connection.transaction(force_rollback=True):
+            connection.execute(create, ["w", "http://a.000000000000.us-east-1.invalid/"])
+        connection.execute(create, ["open", receiver.url.replace("127.0.0.1", "localhost")])
+        connection.execute(create, ["closed", "http://localhost:1/"])
+        connection.execute("INSERT INTO t VALUES (1)")
+        refusals = "SELECT count(*) FROM sys.webhooks WHERE error ~ 'does not allow its address'"
+        wait_until(lambda: connection.execute(refusals).fetchall() == [(2,)])
+        connection.execute("SELECT sys.drop_webhook('open'), sys.drop_webhook('closed')")
+    assert receiver.bodies == []
 
 
 def test_a_stream_keeps_its_cluster_awake(service: Service, cluster: str) -> None:

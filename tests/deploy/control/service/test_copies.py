@@ -55,7 +55,7 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
     month_old = Cluster(**old, account="0" * 12, recovery_days=3, recoverable_since=time.time() - 30 * 86_400)
     asyncio.run(store.save(month_old))
     assert store.node_config(month_old).retention.journal_retention_hours == 72
-    with Service(tmp_path) as service:
+    with Service(tmp_path, webhook_destinations_allowed="127.0.0.1") as service:
         dsql = service.client()
         original = dsql.create_cluster(recoveryPeriodInDays=7, deletionProtectionEnabled=False)
         with service.connect(original) as connection:
@@ -79,7 +79,7 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
             dsql.get_waiter("cluster_not_exists").wait(identifier=unwanted["identifier"], WaiterConfig=QUICKLY)
             service.kill()
     (service.directory / "clusters" / recovered["identifier"] / "data/half-restored").mkdir(parents=True)
-    with Service(tmp_path) as service:
+    with Service(tmp_path, webhook_destinations_allowed="127.0.0.1") as service:
         dsql = service.client()
         recovered = wait(dsql, recovered)
         assert recovered["status"] == "ACTIVE"

@@ -53,7 +53,10 @@ PASSWORD_REQUEST = b"R" + struct.pack("!II", 8, 3)
 
 @pytest.fixture(scope="module")
 def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    with Service(tmp_path_factory.mktemp("runtime"), idle_seconds=0.01, wake_seconds_max=300) as running:
+    directory = tmp_path_factory.mktemp("runtime")
+    with Service(
+        directory, idle_seconds=0.01, wake_seconds_max=300, webhook_destinations_allowed="127.0.0.1"
+    ) as running:
         yield running
 
 

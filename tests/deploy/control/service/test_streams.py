@@ -47,7 +47,7 @@ def aws() -> Iterator[Aws]:
 
 @pytest.fixture(scope="module")
 def service(aws: Aws, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    with Service(tmp_path_factory.mktemp("streams"), **ALLOWED) as running:
+    with Service(tmp_path_factory.mktemp("streams"), webhook_destinations_allowed="localhost", **ALLOWED) as running:
         yield running
 
 
