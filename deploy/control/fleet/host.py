@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from deploy.control.fleet import restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_copies import AuditCopies
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
@@ -27,7 +28,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.monitor import FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
-from deploy.control.fleet.placement import Capacity, plan
+from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.registry import MEMBERS, Registry
 from deploy.control.fleet.relay import Relay
@@ -35,15 +36,21 @@ from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.set_aside import SetAside
 from deploy.control.fleet.state import Changes, Host, State
+from deploy.control.fleet.state_backup import StateBackup
 from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
+from deploy.control.fleet.usage_exchange import exchange_usage
+from deploy.control.service.administration import Override
 from deploy.control.service.api import Calls
 from deploy.control.service.audit import Copies, record_action
 from deploy.control.service.audit_store import AuditStore
+from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.metering import Metering
+from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.operations import Records
 from deploy.control.service.server import api_url
@@ -71,6 +78,7 @@ JOIN_WARNING_SECONDS = 15.0
 _LISTED_MAX = 3
 _WARNINGS = Kind[bool, list[str]]("warnings")
 _DIFFERENCES = Kind[bool, list[str]]("differences")
+_FULL_DISK = Kind[bool, str]("full disk")
 _IS_READY = Kind[bool, bool]("is ready")
 
 
@@ -99,7 +107,6 @@ class FleetHost:
         self._store = store
         self._supervisor = supervisor
         self._maintenance = maintenance
-        maintenance.is_in_charge = self._is_steward
         key = settings.read_fleet_key()
         state = self._state = State(settings.directory, key)
         if not (state.version or settings.fleet_seeds):
@@ -114,8 +121,11 @@ class FleetHost:
         self._tasks = tasks
         presence = Presence(own.name, (own.address, own.port), shared_settings(settings), state.version)
         links = self._links = Links(presence, trust.contexts, tasks, _network(settings, tasks), trust.refusal)
-        control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME)
+        control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
         self.tables: Tables = control
+        store.accounts.clusters = state.clusters
+        self.metering = Metering(settings, store, supervisor, lifecycle, control)
+        exchange_usage(state, links, self.metering)
         save_trust = tasks.repeat("store the hosts' admissions", trust.save)
         control.on_rows += [lambda _: trust.update(), lambda _: save_trust()]
         trust.on_change.append(lambda _: links.close_refused())
@@ -128,12 +138,25 @@ class FleetHost:
         self._set_aside = SetAside(state, links, tasks, store, supervisor)
         loads = Loads(links, tasks, supervisor)
         monitor = FleetMonitor(
-            store, supervisor, maintenance, state, links, loads, api_url(settings), self._own_problems, self._problems
+            store,
+            supervisor,
+            maintenance,
+            state,
+            links,
+            loads,
+            api_url(settings),
+            self._own_problems,
+            self._problems,
+            self._differences,
         )
+        self.monitor: Monitor = monitor
         self._registry = Registry(settings, control, links, store, loads, monitor)
         self.calls: Calls = self._registry
         self.records: Records = self._registry
         self.audit_copies: Copies = AuditCopies(AuditStore(settings.directory, settings.audit_bytes_max), links, tasks)
+        self._state_backup = StateBackup(settings, control, links, tasks, self._is_steward, self._registry.save)
+        self.backup_scope: BackupScope = self._state_backup
+        self.override: Override = self._registry.override
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
         relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, trust.contexts[1])
@@ -148,6 +171,7 @@ class FleetHost:
         links.serve(PUBLISH, self._publish_now)
         links.serve(_WARNINGS, self._warnings)
         links.serve(_DIFFERENCES, self._differences)
+        links.serve(_FULL_DISK, lambda _: self.metering.full_disk())
         links.serve(_IS_READY, self._is_ready)
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
         control.on_rows.append(lambda _: self._connect())
@@ -212,6 +236,7 @@ class FleetHost:
         known = self._state.hosts.get(self._own.name)
         own = replace(self._own, is_draining=known is not None and known.is_draining)
         changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
+        changes = restoration.progress(self._settings, self._state, self._links, self._store) | changes
         if own != known:
             changes["host", own.name] = own
         return changes | self._admission.contribution()
@@ -238,9 +263,9 @@ class FleetHost:
             file.replace(file.with_suffix(".joined"))
 
     def _announce_failures(self) -> None:
-        nodes = self._nodes
+        nodes, damaged = self._nodes, self._maintenance.damaged
         self._links.announce(
-            failing=nodes.failing(self._maintenance.damaged), locked=nodes.locked(), unfit=nodes.unfit()
+            failing=nodes.failing(damaged), damaged=nodes.damaged(damaged), locked=nodes.locked(), unfit=nodes.unfit()
         )
 
     async def _publish_now(self, _: bool) -> list[str]:
@@ -255,6 +280,9 @@ class FleetHost:
             found = [each for each in self._state.hosts.values() if name in (each.name, f"{each.address}:{each.port}")]
             if len(found) != 1:
                 raise Unavailable(f"the fleet has {len(found) or 'no'} hosts that match {name}")
+            # A drain that cannot finish would only keep new clusters out of the region.
+            if is_draining and self._links.is_up(found[0].name) and (why := drain_obstacle(self._state, found[0].name)):
+                raise Unavailable(why)
             await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
             action = "DrainHost" if is_draining else "CancelDrainHost"
             await asyncio.to_thread(record_action, self._settings.directory, action, {"host": found[0].name})
@@ -278,7 +306,9 @@ class FleetHost:
                 f"the files of {len(kept)} removed member(s) cannot be compared with their clusters, such as "
                 f"{kept[0]}; delete them unless hosts have run from old disk images"
             )
-        return self._maintenance.warnings + keys
+        if self._state_backup.error:
+            keys.append(f"the backup of the fleet's state has failed: {self._state_backup.error}")
+        return self._maintenance.warnings + keys + restoration.warnings(self._store) + self.metering.warnings()
 
     async def _differences(self, _: bool) -> list[str]:
         found = [f"{each} has changes that the fleet has lost" for each in self._state.all_set_aside()]
@@ -289,7 +319,8 @@ class FleetHost:
         return [f"host {self._own.name}: {each}. {HistoryDiffers.next_step}" for each in found]
 
     async def _own_problems(self) -> list[str]:
-        return [f"host {self._own.name}: {each}" for each in await self._warnings(True)] + await self._differences(True)
+        found = filter(None, [await self.metering.full_disk(), *await self._warnings(True)])
+        return [f"host {self._own.name}: {each}" for each in found] + await self._differences(True)
 
     async def _is_ready(self, _: bool) -> bool:
         """Check whether all nodes on this host have caught up, and those that should run have a quorum."""
@@ -307,7 +338,10 @@ class FleetHost:
 
     async def _host_status(self, host: Host, problems: list[str]) -> HostStatus:
         status = HostStatus(host, "up", self._state.node_counts[host.name])
+        full_disk = ""
         try:
+            if full_disk := await self._links.call(host.name, _FULL_DISK, True):
+                problems.append(f"host {host.name}: {full_disk}")
             has_caught_up = await self._links.call(host.name, _IS_READY, True)
             status.warnings = await self._links.call(host.name, _WARNINGS, True)
             problems += await self._links.call(host.name, _DIFFERENCES, True)
@@ -315,9 +349,9 @@ class FleetHost:
             has_caught_up = False
         if (presence := self._links.present.get(host.name)) is None:
             status.state = "lost" if host.name in self._repair.lost else "silent"
-        elif presence.is_stopping or not has_caught_up:
+        elif presence.is_stopping or not (has_caught_up or full_disk):
             status.state = "stopping" if presence.is_stopping else "starting"
-        elif not presence.has_space or status.node_count >= host.nodes_max:
+        elif full_disk or not presence.has_space or status.node_count >= host.nodes_max:
             status.state = "full"
         return status
 
@@ -354,6 +388,10 @@ class FleetHost:
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
+        problems += filter(
+            None, [drain_obstacle(state, name) for name, each in state.hosts.items() if each.is_draining]
+        )
+        problems += restoration.problems(state)
         degraded, moving, outdated = [], [], []
         releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
         for key, placement in state.placements.items():

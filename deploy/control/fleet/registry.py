@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
@@ -17,10 +18,10 @@ from deploy.control.fleet.placement import Capacity, choose, new_placement, with
 from deploy.control.fleet.state import Changes, Placement, Slot
 from deploy.control.service import model
 from deploy.control.service.clusters import Cluster, ClusterStore, new_identifier
-from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.model import ApiError, invalid, over_quota
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import Condition, NamedClusters
-from deploy.control.service.operations import Caller, Operations, Response, over_quota
+from deploy.control.service.operations import Caller, Operations, Response, RestoreCluster
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Kind
 
@@ -53,6 +54,7 @@ class Registry:
         loads: Loads,
         monitor: Monitor,
     ) -> None:
+        self.accounts = store.accounts
         self._settings = settings
         self._control = control
         self._state = control.state
@@ -61,6 +63,7 @@ class Registry:
         self._loads = loads
         operations_in = functools.cache(lambda region: Operations(replace(settings, region=region), self, None))
         self._operations = NamedClusters(settings, self, self, operations_in, monitor)
+        self._operations_in = operations_in
         links.serve(_ASLEEP, store.asleep_seconds)
 
     @property
@@ -80,16 +83,25 @@ class Registry:
 
         if type(request).__name__ in model.POLLED_OPERATIONS:
             return await run()
-        if model.ALL_OPERATIONS[type(request).__name__].method == "GET":
+        if not isinstance(request, RestoreCluster) and model.ALL_OPERATIONS[type(request).__name__].method == "GET":
             with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
                 await self._control.refresh()
             return await run()
+        self._operations_in(caller.region).precheck(request, caller)
         try:
-            response = await self._control.transact(run)
+            with self.accounts.acting_for(caller.key.account):
+                response = await self._control.transact(run)
         except Unavailable as error:
             raise ApiError("InternalServerException", f"{error}; try again with the same clientToken") from error
         await self._control.spread()
         return response
+
+    async def override(self, identifier: str, change: Callable[[Cluster], Cluster]) -> Cluster:
+        """Carry out `Operations.override` in a transaction. Raise ApiError or Unavailable."""
+        operations = self._operations_in(self._settings.region)
+        new = await self._control.transact(lambda: operations.override(identifier, change))
+        await self._control.spread()
+        return new
 
     def client_addresses(self, region: str) -> list[tuple[str, int]]:
         """Return where clients reach the hosts of a region, starting with one in each zone. Draining ones come last."""
@@ -138,24 +150,40 @@ class Registry:
         if cluster.status == "DELETING":
             group = [cluster.identifier, *(cluster.peers if cluster.placement else ())]
             changes = {("cluster", each): None for each in group}
-            if cluster.placement:
+            if self._gets_last_backup(self._state.clusters[cluster.identifier]):
+                for each in (cluster, *filter(None, map(self.get, cluster.peers))):
+                    deleting = replace(each, status="DELETING", awaits_backup=True, deletion_protection=False)
+                    changes["cluster", each.identifier] = deleting
+            elif cluster.placement:
                 changes["placement", cluster.placement] = None
         elif cluster.status == "PENDING_SETUP":
             changes |= self._peer(cluster)
         elif not cluster.placement:
             clusters, slots = with_peers(cluster)
             self.check_room(tuple(slots))
-            changes = self._place(list(map(self._with_key_of_source, clusters)), slots)
+            if cluster.backup is not None:
+                self._check_residency(
+                    [each.region for each in (*cluster.backup.sources, *clusters)] + [cluster.witness_region]
+                )
+            changes = self._place([clusters[0], *map(self._with_key_of_source, clusters[1:])], slots)
         else:
             for peer in filter(None, map(self.get, cluster.peers)):
-                if peer.owner_verifier != cluster.owner_verifier:
-                    changes["cluster", peer.identifier] = replace(peer, owner_verifier=cluster.owner_verifier)
+                new = replace(peer, owner_verifier=cluster.owner_verifier, is_suspended=cluster.is_suspended)
+                if new != peer:
+                    changes["cluster", peer.identifier] = new
         await self._control.commit(changes)
+
+    def _gets_last_backup(self, cluster: Cluster) -> bool:
+        if not cluster.takes_clients or not self._links.has_quorum(self._state.placements[cluster.placement]):
+            return False
+        return any(
+            self._state.hosts[node.host].backup_target for node in self._state.placements[cluster.placement].nodes
+        )
 
     def _with_key_of_source(self, cluster: Cluster) -> Cluster:
         """Give a new peer of a copy the KMS key that the source has in the same region."""
         peers = self._state.clusters[cluster.source.identifier].peers if cluster.source else ()
-        for peer in filter(None, map(self.get, peers)):
+        for peer in cluster.backup.sources if cluster.backup else filter(None, map(self.get, peers)):
             if peer.region == cluster.region and peer.kms_key:
                 return replace(cluster, kms_key=peer.kms_key, is_customer_key=peer.is_customer_key)
         return cluster
@@ -221,7 +249,11 @@ class Registry:
             )
         for region in set(regions) - self.regions:
             raise invalid(f"the fleet has no host in {region}: choose from {', '.join(sorted(self.regions))}")
-        for host in self._state.hosts.values():
+        self._check_residency(regions)
+
+    def _check_residency(self, regions: list[str]) -> None:
+        regions = list(dict.fromkeys(filter(None, regions)))
+        for host in self._state.hosts.values() if len(regions) > 1 else ():
             if host.region in regions and host.region_sets and not any(map(set(regions).issubset, host.region_sets)):
                 allowed = "; ".join(map(", ".join, host.region_sets))
                 raise invalid(f"the regions {', '.join(regions)} may not be combined: region_sets allows {allowed}")
@@ -229,7 +261,7 @@ class Registry:
     def _place(self, group: list[Cluster], slots: list[Slot]) -> Changes:
         first, capacity = group[0], Capacity.of(self._state, self._links)
         placement = replace(new_placement(slots, self._settings), release=self._state.hosts[self._links.name].release)
-        founders = self._choose(placement, capacity)
+        founders = self._choose(placement, capacity)[: 1 if first.backup else None]
         if first.source is not None:  # the copy is made from a member's files, and the repair loop replicates it
             source = self._state.clusters[first.source.identifier]
             origin = self._state.placements[source.placement]
@@ -245,7 +277,7 @@ class Registry:
                 )
         for host, slot in zip(founders, slots, strict=False):
             placement = with_node(placement, host, slot, is_founder=True)
-        status = "ACTIVE" if first.source is None else "CREATING"
+        status = "ACTIVE" if first.source is None and first.backup is None else "CREATING"
         changes: Changes = {
             ("cluster", each.identifier): replace(each, status=status, placement=placement.key) for each in group
         }

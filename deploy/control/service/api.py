@@ -22,6 +22,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.audit import AuditLog, Entry, without_secrets
 from deploy.control.service.console import ServiceConsole
 from deploy.control.service.model import (
@@ -104,7 +105,9 @@ async def serve_api(
     Yield the connections, whose `tls` can be replaced. Leave the context before the supervisor stops.
     """
     connections = HttpConnections(tls, CONNECTIONS_MAX)
-    handler = _Handler(settings, operations, audit or AuditLog(settings.directory, settings.audit_bytes_max))
+    handler = _Handler(
+        settings, operations, supervisor.accounts, audit or AuditLog(settings.directory, settings.audit_bytes_max)
+    )
     application = web.Application(client_max_size=BODY_BYTES_MAX)
     connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
@@ -140,12 +143,12 @@ async def _ready(destinations: Destinations, request: web.Request) -> web.Respon
 
 
 class _Handler:
-    def __init__(self, settings: ServiceSettings, operations: Calls, audit: AuditLog) -> None:
+    def __init__(self, settings: ServiceSettings, operations: Calls, accounts: Accounts, audit: AuditLog) -> None:
         self._settings = settings
         self._operations = operations
         self._keys = AccessKeys(settings.access_keys_file)
         self._audit = audit
-        self._call_count = 0
+        self._accounts = accounts
         self._minute, self._polls = 0.0, set[bytes]()
         self._turn = asyncio.Lock()
 
@@ -213,17 +216,12 @@ class _Handler:
         entry.request_parameters = without_secrets(decoded)
         if name in service.unsigned:
             entry.identify(key := await service.unsigned[name](decoded))
-        if self._call_count >= CALLS_MAX:
-            raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
-        self._call_count += 1
-        try:
+        with self._accounts.calling(key.account, CALLS_MAX):
             async with self._turn:  # one call starts per iteration, or hundreds of large policies would stall routing
                 await asyncio.sleep(0)
             return await service.call(
                 decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships)
             )
-        finally:
-            self._call_count -= 1
 
 
 def _encode(service: AwsService, entry: Entry, response: Response) -> tuple[bytes, str]:

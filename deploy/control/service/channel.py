@@ -22,6 +22,7 @@ from frontend.wire.handover import Client as Client
 from frontend.wire.handover import Move as Move
 from frontend.wire.handover import PeerEndpoint
 from journal.configuration import MEMBERS_MAX
+from journal.raft.free_space import UNLIMITED
 from journal.settings import AppliedBy
 
 BUSY_SHARES = (0.3, 0.7)
@@ -31,7 +32,37 @@ MOVES_MAX = 16
 Demand = Literal["starting", "active", "ending", "none"]
 Time = Annotated[float, msgspec.Meta(ge=0)]  # which excludes NaN
 Label = Annotated[str, msgspec.Meta(max_length=200)]
+_Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 54)]
+_Dpus = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 MESSAGE_BYTES_MAX = 16 << 20
+
+
+class Limits(msgspec.Struct, frozen=True):
+    """What the quotas of its account leave to a node.
+
+    Attributes:
+        size_bytes: The logical size that its tables may have.
+        room_bytes, spare_bytes: The further disk space for new rows, and for anything, such as deletions and sorts.
+    """
+
+    size_bytes: int = UNLIMITED
+    room_bytes: int = UNLIMITED
+    spare_bytes: int = UNLIMITED
+    connections: int = UNLIMITED
+
+
+class Metered(msgspec.Struct, frozen=True):
+    """What a SQL node uses.
+
+    Attributes:
+        size: A member's latest commit timestamp (µs) and the logical size of its tables, if those have changed.
+        work: The DPUs since its previous message, in the order of `bills.KINDS`.
+    """
+
+    size: tuple[_Count, _Count] | None = None
+    connection_count: _Count = 0
+    temporary_bytes: _Count = 0
+    work: Annotated[tuple[_Dpus, ...], msgspec.Meta(min_length=5, max_length=5)] = (0.0,) * 5
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -54,6 +85,7 @@ class Start(msgspec.Struct, frozen=True):
     confinement: Confinement | None = None
     applied_by: AppliedBy = ()
     peers: tuple[PeerEndpoint, ...] = ()
+    limits: Limits = Limits()
 
 
 class PeerSocket(msgspec.Struct, frozen=True):
@@ -166,18 +198,23 @@ class Login(msgspec.Struct, frozen=True):
 
 
 LOGINS_MAX = 1000
-COUNTERS = {
-    "boreal_transactions": "counter",
-    "boreal_errors": "counter",
-    "boreal_lock_waits": "counter",
-    "boreal_region_wait_seconds": "counter",
-    "boreal_cross_region_lock_round_trips": "counter",
-    "boreal_dpus": "counter",
-    "boreal_statement_read_bytes": "counter",
-    "boreal_statement_written_bytes": "counter",
-    "boreal_commit_seconds": "histogram",
-}
+COUNTERS = (
+    "boreal_transactions", "boreal_errors", "boreal_lock_waits", "boreal_region_wait_seconds",
+    "boreal_cross_region_lock_round_trips", "boreal_dpus", "boreal_statement_read_bytes",
+    "boreal_statement_written_bytes", "boreal_commit_seconds",
+)  # fmt: skip
 GAUGES = ("boreal_sessions", "boreal_transactions_open", "boreal_memory_used_bytes", "boreal_view_file_bytes")
+HOST_COUNTERS = (
+    "boreal_log_synchronization_seconds", "boreal_loop_wait_seconds", "boreal_replication_lag_seconds",
+    "boreal_remote_reads", "boreal_remote_reads_repeated", "process_cpu_seconds",
+)  # fmt: skip
+"""These are added up over all nodes of a host. Like `OPERATOR_GAUGES`, they are hidden from tenants."""
+OPERATOR_GAUGES = (
+    "boreal_ready", "boreal_disk_synchronization_seconds", "boreal_member_connected", "boreal_member_entries_behind",
+    "boreal_feed_lag_seconds", "boreal_ranges", "boreal_storage_node_reachable", "boreal_storage_node_disk_free_ratio",
+    "boreal_clock_distrusted", "boreal_journal_held", "boreal_journal_event_bytes", "boreal_lock_waiting",
+    "boreal_oldest_snapshot_age_seconds", "process_resident_memory_bytes",
+)  # fmt: skip
 Series = tuple[Label, Annotated[tuple[tuple[Label, Label], ...], msgspec.Meta(max_length=8)]]
 """The name of a time series, and the names and values of its labels."""
 
@@ -187,7 +224,7 @@ class Activity(msgspec.Struct, frozen=True):
 
     Attributes:
         logins: At most `LOGINS_MAX` distinct logins, and how often each has occurred.
-        increases, gauges: By how much the `COUNTERS` have risen, and the current values of the `GAUGES`.
+        increases, gauges: By how much the counters above have risen, and the current values of the gauges.
     """
 
     logins: list[tuple[Login, int]]
@@ -216,7 +253,7 @@ class Stopped(msgspec.Struct, frozen=True):
 Message = (
     Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Leave | Shed | Move
     | Forked | Status | Activity | Stopping | Locked | Stopped
-    | StreamOrders | Grant | StreamReport | GrantWanted
+    | StreamOrders | Grant | StreamReport | GrantWanted | Limits | Metered
 )  # fmt: skip
 _FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind is not Start}
 

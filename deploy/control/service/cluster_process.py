@@ -36,6 +36,7 @@ from deploy.control.service.channel import (
     Client,
     Demand,
     Leave,
+    Limits,
     Locked,
     Move,
     PeerSocket,
@@ -53,10 +54,13 @@ from deploy.control.service.idle_sessions import IdleSessions
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.control.service.node_load import LoadMeter
 from deploy.control.service.peers import HostedNetwork, wait_for_members, wait_for_quorum
+from deploy.control.service.quota_agent import QuotaAgent
 from deploy.control.service.stream_agent import StreamAgent
 from deploy.control.service.streams import Grant, StreamOrders
 from deploy.control.service.wake_file import (
+    DAMAGED_NAME,
     DIFFERS_NAME,
+    ERASURE_NAME,
     LOST_NAME,
     POSITION_NAME,
     HistoryNote,
@@ -67,6 +71,7 @@ from deploy.control.service.wake_file import (
     write_position,
     write_wake_time,
 )
+from deploy.server.data.erasure import requested_us
 from deploy.server.data_directory import lock, wait_until_free
 from deploy.server.keys.fscrypt import remove_key
 from deploy.server.keys.kms import KeyInaccessible
@@ -75,11 +80,12 @@ from deploy.server.node.process import prepare_process, tune_garbage_collection,
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
-from journal.errors import BorealError, DirectoryLost, HistoryDiffers, MemberRemoved
+from journal.errors import BorealError, CorruptData, DirectoryLost, HistoryDiffers, MemberRemoved
 from journal.feeds.base_transfer import BaseReceived
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
 from journal.system import private_bytes
+from storage.encoding.versions import DamagedView
 
 logger = logging.getLogger(__name__)
 
@@ -131,10 +137,14 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
             if len(config.node.members) > 1 and config.node.is_member and node.replica.membership.is_alone:
                 raise HistoryDiffers("this member's files are from before its cluster was replicated")
             reporter = ActivityReporter(node, channel)
+            quotas = process.quotas = QuotaAgent(node, channel, start.limits)
             tune_garbage_collection()
             due_seconds = await process.serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
+        process.quotas = None
+        await quotas.finish()
         await node.stop(has_quorum=(process.must_stop and node.has_joined) or not config.node.members)
+        quotas.report()
         await reporter.finish()
         with lock(data):
             for log in ("raft", "events") if config.node.is_member else ():
@@ -172,11 +182,15 @@ def _note_history(node: Node) -> None:
 
 @contextlib.contextmanager
 def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
-    """If the other members reject this one for good, leave the notes by which the fleet decides on its files."""
+    """If this member is damaged or rejected for good, leave the notes by which the fleet decides on its files."""
     try:
         yield
     except HistoryDiffers:
         write_note(directory, DIFFERS_NAME, "")
+        raise
+    except CorruptData as error:
+        if not isinstance(error, DamagedView):  # the next start rebuilds that
+            write_note(directory, DAMAGED_NAME, "")
         raise
     except (DirectoryLost, MemberRemoved) as error:
         if isinstance(error, DirectoryLost):
@@ -196,6 +210,7 @@ class _ClusterProcess:
         self._channel = channel
         self._network = network
         self._streams = StreamAgent(channel, start.streams)
+        self.quotas: QuotaAgent | None = None  # while the node serves
         self._has_peers = bool(node.config.node.members)
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
@@ -205,7 +220,7 @@ class _ClusterProcess:
         self._due_at = start.due_at
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
-        self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = 0
+        self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = self._erased_us = 0
         self._login_at = time.monotonic()
         self._leader_name: str | None = None
         self._asked: Sleep | None = None
@@ -243,6 +258,7 @@ class _ClusterProcess:
                 node.reload()
             sleep_at = self._sleep_at()
             self._finish_transition()
+            self._note_erasure()
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
             if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
@@ -285,6 +301,13 @@ class _ClusterProcess:
     def _note_jobs(self) -> None:
         if self._has_peers:
             write_jobs(Path(self._node.config.node.data_directory).parent, has_jobs=self._has_jobs)
+
+    def _note_erasure(self) -> None:
+        view = self._node.view
+        if view is not None and (erased_us := requested_us(view)) != self._erased_us:
+            with contextlib.suppress(OSError):  # the next call tries again, and the erasure may free the disk
+                write_note(Path(self._node.config.node.data_directory).parent, ERASURE_NAME, str(erased_us))
+                self._erased_us = erased_us
 
     def _take_demand(self) -> None:
         if self._demand in ("starting", "active"):
@@ -340,6 +363,8 @@ class _ClusterProcess:
         if self._noted_position != node.journal.position:
             self._noted_position = node.journal.position
             _note_history(node)
+        if self.quotas is not None:
+            self.quotas.report()
         node.loop_waiting.stop()
         self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
         node.replica.consensus.awaken()
@@ -430,6 +455,8 @@ class _ClusterProcess:
                     self._listener.registry.cancel(message.process_id, message.secret)
                 case StreamOrders() | Grant():
                     self._streams.receive(message)
+                case Limits() if self.quotas is not None:
+                    self.quotas.apply(message)
                 case Reload() if self._has_started:
                     self._node.reload()  # before the next client, which may trust only a new CA
                 case Reload():

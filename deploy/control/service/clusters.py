@@ -31,6 +31,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.isolation import DATA_NAME as DATA_NAME
 from deploy.control.service.isolation import Isolation
 from deploy.control.service.settings import ServiceSettings
@@ -38,6 +39,7 @@ from deploy.control.service.streams import Stream, StreamOrders
 from deploy.control.service.wake_file import read_wake_time
 from deploy.server.config import OWNER_VERIFIER_NAME, Config, ConfigError, MemberSetting
 from deploy.server.confinement import user_of_cluster
+from deploy.server.data.disk_space import default_reserve_bytes
 from frontend.wire.handover import PeerEndpoint
 from journal.durable_files import fsync_directory
 
@@ -128,6 +130,23 @@ class Source(msgspec.Struct, frozen=True):
     timestamp_us: int | None
 
 
+class BackupSource(msgspec.Struct, frozen=True):
+    """The backup that a cluster is restored from. An empty address means that it starts without data.
+
+    Attributes:
+        sources: The clusters that were backed up. The KMS key of any of them may protect the backup.
+        point_arn: The recovery point of a restore job, or "" if the cluster returns with its fleet.
+        size_bytes: The logical size of its tables, or 0 for the present size of the source.
+        is_pending: It was PENDING_DELETE when its fleet was lost.
+    """
+
+    address: str
+    sources: tuple[Cluster, ...]
+    point_arn: str = ""
+    size_bytes: int = 0
+    is_pending: bool = False
+
+
 class Failure(msgspec.Struct, frozen=True):
     """Why a copy is FAILED: one of DSQL's reason codes, and a sentence."""
 
@@ -136,7 +155,12 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class CopyOrder(msgspec.Struct, frozen=True):
-    """The input of `deploy.control.service.copy_process`. The last three fields are settings of the new cluster."""
+    """The input of `deploy.control.service.copy_process`.
+
+    Attributes:
+        data_directory, journal_segment_bytes, kms_key: Settings of the new cluster.
+        backup, secret_key: The address of a backup to restore in place of the source, and the text of a key for it.
+    """
 
     source_directory: str
     timestamp_us: int | None
@@ -144,6 +168,8 @@ class CopyOrder(msgspec.Struct, frozen=True):
     data_directory: str
     journal_segment_bytes: int
     kms_key: str = ""
+    backup: str = ""
+    secret_key: str = ""
 
 
 class Receipt(msgspec.Struct, frozen=True):
@@ -162,6 +188,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         recoverable_since: No earlier time can be copied, however long the recovery period is now.
         policy, policy_version: The policy document or "", and the number of documents that the cluster has had.
         kms_key, is_customer_key: The key that encrypts the cluster or "", and whether a caller has named it.
+        awaits_backup: It is DELETING, and runs without clients until its last backup has been taken.
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
         region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
@@ -170,6 +197,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         owner_verifier: The SCRAM verifier of the password in the cluster's URL, or "". Peers have the same one.
             During a rotation of the fleet's key, the earlier ones follow after spaces.
         streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
+        is_suspended: The operator has shut out its clients. Backups and repairs continue.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
     """
 
@@ -186,6 +214,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     kms_key: str = ""
     is_customer_key: bool = False
     source: Source | None = None
+    backup: BackupSource | None = None
+    awaits_backup: bool = False
     failure: Failure | None = None
     creation: Receipt | None = None
     receipts: tuple[Receipt, ...] = ()
@@ -199,6 +229,12 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     membership: Membership | None = None
     profile: str = ""
     owner_verifier: str = ""
+    is_suspended: bool = False
+
+    @property
+    def journal_key(self) -> str:
+        """Return a name that all peers and nodes of the cluster have in common: the ID of the first peer."""
+        return self.placement or self.identifier
 
     @property
     def owner(self) -> str:
@@ -223,6 +259,16 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         return self.status in ("ACTIVE", "PENDING_DELETE")
 
     @property
+    def refuses_clients(self) -> bool:
+        """Check whether it may run only for backups and repairs."""
+        return self.is_suspended or self.awaits_backup
+
+    @property
+    def is_returning(self) -> bool:
+        """Check whether it is being restored with its fleet. That is tried again after any failure."""
+        return self.status == "CREATING" and self.backup is not None and not self.backup.point_arn
+
+    @property
     def journal_retention_hours(self) -> float:
         """Return how long the journal keeps events: the recovery period, and at least the day that AS OF can read."""
         return 24.0 * max(self.recovery_days, 1)
@@ -231,7 +277,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     def stream_orders(self) -> StreamOrders:
         """Return what the cluster's process must know about its streams."""
         streams = tuple([msgspec.structs.replace(each, tags={}) for each in self.streams])
-        return StreamOrders(self.placement or self.identifier, self.last_stream_number, streams)
+        return StreamOrders(self.journal_key, self.last_stream_number, streams)
 
     def stream(self, identifier: str) -> Stream | None:
         """Return the stream with this ID, or None."""
@@ -296,6 +342,7 @@ class ClusterStore:
         self._root = settings.directory / "clusters"
         self._reserve = settings.directory / "reserve"
         self._clusters: dict[str, Cluster] = {}
+        self.accounts = Accounts(settings, self._clusters)
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._root.mkdir(0o700, parents=True, exist_ok=True)
         fsync_directory(settings.directory)
@@ -337,6 +384,8 @@ class ClusterStore:
         own = cluster.membership.settings(directory) if cluster.membership is not None else {}
         if cluster.identifier == SYSTEM:
             own |= {"profile": "dsql", "authentication": "scram", "commit_failure_share": 0.0}
+            # Tenants stop at half of their reserve, so deletions and revocations work on a disk that they have filled.
+            own["disk_reserve_bytes"] = default_reserve_bytes(shutil.disk_usage(self._root).total) // 16
         return settings.cluster_config(cluster.profile).replace(
             **own,
             data_directory=str(directory / DATA_NAME),

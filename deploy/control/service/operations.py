@@ -24,9 +24,18 @@ import msgspec
 from msgspec.structs import replace
 
 from deploy.control.service import model
-from deploy.control.service.clusters import DATA_NAME, Cluster, Receipt, Source, new_cluster, new_identifier
+from deploy.control.service.accounts import Accounts
+from deploy.control.service.clusters import (
+    DATA_NAME,
+    BackupSource,
+    Cluster,
+    Receipt,
+    Source,
+    new_cluster,
+    new_identifier,
+)
 from deploy.control.service.lifecycle import Lifecycle
-from deploy.control.service.model import ApiError, invalid
+from deploy.control.service.model import ApiError, invalid, over_quota
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import STREAMS_MAX, Stream, StreamState
 from deploy.server.keys.directory import check_access
@@ -76,8 +85,18 @@ class Caller(NamedTuple):
             )
 
 
+class RestoreCluster(model.CreateCluster, frozen=True, kw_only=True):
+    """Creates a cluster from a backup that the caller may read. It has no route; `backup_api` sends it."""
+
+    backup: BackupSource
+    peer_regions: tuple[str, ...]
+    witness_region: str
+
+
 class Records(Protocol):
     """Where the records are: in a `ClusterStore`, which describes the methods, or in a fleet's control state."""
+
+    accounts: Accounts
 
     def get(self, identifier: str) -> Cluster | None:
         """Return a cluster."""
@@ -135,7 +154,8 @@ class Operations:
             # The source's lock keeps it from being deleted before the copy's record exists.
             source = request.source.point_in_time.source_cluster_identifier if request.source else ""
             async with self._store.lock(CREATION_LOCK), self._store.lock(_identifier(source)):
-                cluster = await self.prepare(request, caller)
+                peer_count = len(request.peer_regions) if isinstance(request, RestoreCluster) else 0
+                cluster = await self.prepare(request, caller, 1 + peer_count)
                 if self._store.get(cluster.identifier) is None:
                     await self.save(None, cluster)
                     cluster = self._store.get(cluster.identifier) or cluster  # a fleet adds the placement
@@ -153,19 +173,42 @@ class Operations:
                 if is_retry(receipt, earlier):
                     return earlier.response
             new, response = self._on_cluster[type(request)](request, old, caller)
-            if new is not old:
-                if old.status == "DELETING":
-                    raise _conflict(old, "is being deleted")
+            if new is not old and old.status == "DELETING":
+                raise _conflict(old, "is being deleted")
+            if new != old:
                 if receipt is not None:
                     new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
                 await self.save(old, new)
             return response
 
+    def precheck(self, request: model.Shape, caller: Caller) -> None:
+        """Raise AccessDeniedException for a change that neither the key's actions nor a known policy could allow."""
+        anywhere = self._settings.cluster_arn(caller.key.account, "*")
+        if isinstance(request, model.CreateCluster | model.CreateNamedCluster):
+            caller.require("CreateCluster", anywhere)
+        elif isinstance(request, model.ById | model.ByArn) and not caller.may(type(request).__name__, anywhere):
+            name, stream = _resource(request)
+            self._find(name, type(request).__name__, caller, stream)
+
     async def save(self, old: Cluster | None, new: Cluster) -> None:
         """Save a record, and start the work that its change calls for."""
+        if self._lifecycle is not None and old is not None and old.takes_clients and new.status == "DELETING":
+            has_data = (self._store.directory(new.identifier) / DATA_NAME).exists()
+            new = replace(new, awaits_backup=has_data and bool(self._settings.backup_target))
         await self._store.save(new)
         if self._lifecycle is not None:
             self._lifecycle.follow(old, new)
+
+    async def override(self, identifier: str, change: Callable[[Cluster], Cluster]) -> Cluster:
+        """Change any cluster for the operator, and return its new record. The errors are those of `call`."""
+        async with self._store.lock(identifier):
+            if (old := self._store.get(identifier)) is None or old.status == "DELETING":
+                raise _not_found(identifier, f"cluster {identifier} does not exist")
+            if (new := change(old)).status == "DELETING":
+                for each in (new, *self._peers(new)):
+                    self.require_deletable(replace(each, deletion_protection=False))
+            await self.save(old, new)
+            return new
 
     def _is_here(self, cluster: Cluster) -> bool:
         return cluster.region in ("", self._settings.region)
@@ -199,9 +242,7 @@ class Operations:
         for earlier in filter(self._is_here, clusters):
             if is_retry(receipt, earlier.creation):
                 return replace(earlier, tags=request.tags)  # the caller may not be allowed to read the present ones
-        if len(clusters) + count > settings.clusters_max:
-            message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
-            raise over_quota("*", "clusters_max", message)
+        self._store.accounts.require_clusters(caller.key.account, count)
         cluster = replace(
             new_cluster(settings, caller.key.account, now),
             deletion_protection=request.deletion_protection_enabled,
@@ -210,6 +251,10 @@ class Operations:
         )
         if request.source is not None:
             cluster = self._with_source(cluster, request.source.point_in_time, caller, now)
+        if isinstance(request, RestoreCluster):
+            cluster = self._with_backup(cluster, request, caller)
+        if cluster.status == "CREATING":
+            self._store.accounts.require_bytes(cluster.account, self._store.accounts.source_bytes(cluster))
         if (wanted := request.multi_region_properties) and wanted.multi_region_enabled is not False:
             cluster = self._with_peers(replace(cluster, status="PENDING_SETUP"), wanted, caller)
         if request.recovery_period_in_days is not None:
@@ -269,6 +314,8 @@ class Operations:
         self.require_copying(source, caller)
         if source.status != "ACTIVE":
             raise _conflict(source, f"is {source.status} and cannot be a source")
+        if source.is_suspended:
+            raise _conflict(source, "is suspended and cannot be a source")
         if point.target is not None:
             _require_recoverable(source, point.target.timestamp_us / 1e6, now)
         origin = Source(source.identifier, point.target.timestamp_us if point.target else None)
@@ -276,6 +323,25 @@ class Operations:
             cluster = replace(cluster, kms_key=source.kms_key, is_customer_key=source.is_customer_key)
         return replace(
             cluster, status="CREATING", source=origin, recovery_days=source.recovery_days, profile=source.profile
+        )
+
+    def _with_backup(self, cluster: Cluster, request: RestoreCluster, caller: Caller) -> Cluster:
+        if request.peer_regions or request.witness_region:
+            cluster = self._with_peers(
+                replace(cluster, status="PENDING_SETUP"),
+                model.MultiRegionProperties(request.witness_region, multi_region_enabled=True),
+                caller,
+            )
+            caller.require("AddPeerCluster", self._arn(cluster))
+        sources = sorted(request.backup.sources, key=lambda each: (not each.kms_key, not self._is_here(each)))
+        if sources[0].kms_key:
+            cluster = replace(cluster, kms_key=sources[0].kms_key, is_customer_key=sources[0].is_customer_key)
+        return replace(
+            cluster,
+            status="CREATING",
+            backup=request.backup,
+            profile=sources[0].profile,
+            peer_regions=request.peer_regions,
         )
 
     def _list(self, request: model.ListClusters, caller: Caller) -> Response:
@@ -299,6 +365,7 @@ class Operations:
             cluster = replace(cluster, deletion_protection=request.deletion_protection_enabled)
         if request.recovery_period_in_days is not None:
             caller.require(_RECOVERY_ACTION, self._arn(cluster), cluster.policy)
+        if request.recovery_period_in_days is not None and request.recovery_period_in_days != cluster.recovery_days:
             # A longer period does not bring back the events that the shorter one has let go.
             earliest = cluster.earliest_recoverable(time.time())
             since = math.ceil(earliest) if cluster.recovery_days else math.floor(earliest)
@@ -399,6 +466,8 @@ class Operations:
             with contextlib.suppress(FileNotFoundError):  # it has just been deleted
                 if await self._store.asleep_seconds(cluster.identifier) > idle:
                     response["status"] = "IDLE"
+        if cluster.is_suspended and cluster.status == "ACTIVE":
+            response["status"] = "INACTIVE"
         if cluster.failure is not None:
             response["statusReason"] = msgspec.to_builtins(cluster.failure)
         return response
@@ -599,9 +668,3 @@ def _require_recoverable(source: Cluster, seconds: float, now: float) -> None:
 def _conflict(cluster: Cluster, predicate: str) -> ApiError:
     message = f"cluster {cluster.identifier} {predicate}"
     return ApiError("ConflictException", message, resourceId=cluster.identifier, resourceType="cluster")
-
-
-def over_quota(name: str, quota: str, message: str) -> ApiError:
-    """Return a ServiceQuotaExceededException for the cluster `name`."""
-    members = {"resourceId": name, "resourceType": "cluster", "serviceCode": "dsql", "quotaCode": quota}
-    return ApiError("ServiceQuotaExceededException", message, **members)

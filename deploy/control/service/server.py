@@ -24,8 +24,12 @@ from typing import Any, Protocol
 import msgspec
 import sdnotify
 
+from deploy.control.service import administration
+from deploy.control.service.administration import Administration, Override
 from deploy.control.service.api import AwsService, Calls, serve_api
 from deploy.control.service.audit import AuditLog, Copies
+from deploy.control.service.backup_api import backup_service
+from deploy.control.service.backups import BackupScope, SingleScope
 from deploy.control.service.cloudformation.api import CloudFormation
 from deploy.control.service.cloudformation.runner import Runner
 from deploy.control.service.cloudtrail import cloudtrail
@@ -34,7 +38,9 @@ from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.isolation import public_environment
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.metering import Metering
 from deploy.control.service.metrics import ServiceMetrics
+from deploy.control.service.model import BILL_OPERATIONS
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import SingleHost
 from deploy.control.service.operations import Operations, Records
@@ -73,7 +79,11 @@ class Fleet(Adopter, Protocol):
     tables: Tables
     records: Records
     audit_copies: Copies
+    backup_scope: BackupScope
+    metering: Metering
+    override: Override
     destinations: Destinations
+    monitor: Monitor
     on_certificates: Callable[[], None]
 
     async def join(self) -> None:
@@ -163,19 +173,19 @@ async def _serve(
             logger.info("accounts are not isolated: all clusters run as this user (see the setting isolate_accounts)")
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
-        lifecycle, fleet = Lifecycle(store, supervisor, StreamHost(settings, store, supervisor)), None
+        lifecycle, fleet = Lifecycle(settings, store, supervisor, StreamHost(settings, store, supervisor)), None
         maintenance = Maintenance(settings, store, supervisor)
         if fleet_of is not None:
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
         tables = fleet.tables if fleet else LocalTables(settings.directory)
-        monitor = Monitor(store, supervisor, maintenance)
-        calls = (
-            fleet.calls
-            if fleet
-            else SingleHost(settings, store, Operations(settings, store, lifecycle), supervisor, monitor)
-        )
+        metering = fleet.metering if fleet else Metering(settings, store, supervisor, lifecycle, tables)
+        closing.push_async_callback(metering.ledger.close)
+        monitor = fleet.monitor if fleet else Monitor(store, supervisor, maintenance)
+        operations = Operations(settings, store, lifecycle)
+        calls = fleet.calls if fleet else SingleHost(settings, store, operations, supervisor, monitor)
+        operator = Administration(settings.directory, store, tables, metering, (fleet or operations).override)
         destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
         router = Router(settings, destinations, ServerCertificates(settings, files))
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
@@ -185,7 +195,7 @@ async def _serve(
             await joined
             await router.run(pg_sockets)
 
-        tasks = [spawn(route()), spawn(stop.wait())]
+        tasks = [spawn(route()), spawn(stop.wait()), spawn(metering.run()), spawn(metering.ledger.run())]
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)
@@ -200,18 +210,21 @@ async def _serve(
             fleet.on_certificates = reload.set
             reload.set()
         path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
-        command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
+        command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
-        routes = ServiceMetrics(settings, store, supervisor).routes
         audit = AuditLog(settings.directory, settings.audit_bytes_max, copies=fleet.audit_copies if fleet else None)
         stacks = Runner(settings, calls, fleet.records if fleet else store, tables, audit)
-        services = _aws_services(stacks)
+        metrics = ServiceMetrics(settings, store, supervisor, monitor, lambda: router.certificates.expiry_times)
+        scope = fleet.backup_scope if fleet else SingleScope(store, lifecycle, tables)
+        services = _aws_services(stacks, scope, metering)
         api = await closing.enter_async_context(
-            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, routes, services, audit)
+            serve_api(
+                settings, calls, destinations, api_sockets, router.certificates.local, metrics.routes, services, audit
+            )
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
-        tasks += [spawn(maintenance.run()), spawn(stacks.run())]
+        tasks += [spawn(maintenance.run(scope)), spawn(metrics.disk.run()), spawn(stacks.run())]
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
@@ -221,9 +234,15 @@ async def _serve(
         ended.pop().result()  # raises the error of a task that has failed
 
 
-def _aws_services(stacks: Runner) -> list[AwsService]:
+def _aws_services(stacks: Runner, scope: BackupScope, metering: Metering) -> list[AwsService]:
     """Return the services on the API port besides DSQL."""
-    return [CloudFormation(stacks).service, Sts(stacks.keys).service, cloudtrail(stacks.audit)]
+    return [
+        CloudFormation(stacks).service,
+        Sts(stacks.keys).service,
+        cloudtrail(stacks.audit),
+        backup_service(stacks.settings, stacks.calls, scope),
+        AwsService("dsql", BILL_OPERATIONS, metering.ledger.get_bill),
+    ]
 
 
 async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncExitStack) -> list[socket.socket]:
@@ -285,6 +304,7 @@ async def _renew(
 
 async def _serve_command(
     supervisor: Supervisor,
+    operator: Administration,
     restore: Callable[[bytes, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
@@ -293,6 +313,8 @@ async def _serve_command(
     try:
         if (line := await reader.readline()).startswith(b"{"):
             return await restore(line, reader, writer)
+        if line.startswith(administration.PREFIX):
+            return writer.write(await operator.serve(line))
         async with supervisor.awake(line.decode(errors="replace").strip()):
             writer.write(b"\n")
             await reader.read(1)

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from deploy.control.service import model
-from deploy.control.service.api import Calls
+from deploy.control.service.api import CALLS_MAX, Calls
 from deploy.control.service.audit import AuditLog, Entry, without_secrets
 from deploy.control.service.cloudformation import resources
 from deploy.control.service.cloudformation.resources import TYPES, Members
@@ -114,7 +114,12 @@ class Runner:
         try:
             while (stack := self.tables.read(STACKS)[slot]).is_running:
                 async with self._one_per_account[stack.account]:
-                    has_advanced = await _Step(self, stack).run(parse)
+                    try:
+                        with self.records.accounts.calling(stack.account, CALLS_MAX):
+                            has_advanced = await _Step(self, stack).run(parse)
+                    except ApiError as error:  # the account has exceeded its rate of calls or changes
+                        logger.debug("stack %s waits: %s", slot, error)
+                        has_advanced = False
                 pause_seconds = PAUSE_SECONDS_MIN if has_advanced else min(2 * pause_seconds, PAUSE_SECONDS_MAX)
                 await asyncio.sleep(0 if has_advanced else pause_seconds)
         except _Outdated:

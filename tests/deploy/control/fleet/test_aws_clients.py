@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import subprocess
 import time
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import boto3
 import pytest
 
 from loadtest.service import sourced
-from tests.deploy.control.fleet.fleets import EAST, Fleet, boreal, until
-from tests.deploy.control.service.aws import refused
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.control.service.aws import Service, refused
 from tests.deploy.control.service.oidc import Issuer, access_key_command
 from tests.deploy.control.service.test_aws_services import SHOP, cluster, ended, events, identifiers, template
 from tests.products.products import Product, environment
@@ -133,3 +135,28 @@ def test_a_role_survives_a_rotation(fleet: Fleet) -> None:
         new = assume()
     boreal("fleet", "rotate", "--finish", "--data", fleet.data(0))
     assert [fleet.services[1].keys.find(each) is not None for each in (old, new)] == [False, True]
+
+
+def test_stacks_peer_their_clusters_and_survive_the_joining_of_their_service(tmp_path: Path) -> None:
+    with Service(tmp_path / "1", region=OHIO) as plain:
+        (ohio := plain.client(service_name="cloudformation")).create_stack(StackName="old", TemplateBody=SHOP)
+        [shop] = ended(ohio, "old", "CREATE_COMPLETE").values()
+        point = {"SourceClusterIdentifier": shop, "Target": {"Timestamp": datetime.now(UTC).isoformat()}}
+        ohio.create_stack(StackName="copy", TemplateBody=template(C=cluster(Source={"PointInTime": point})))
+        assert plain.client().get_cluster(identifier=ended(ohio, "copy", "CREATE_COMPLETE")["C"])["status"] == "ACTIVE"
+    with contextlib.ExitStack() as closing:
+        closing.push(fleet := Fleet(tmp_path, EAST, OHIO, WEST))  # the old clusters lack the hosts to settle
+        fleet.start(0, 1, 2)
+        until(lambda: [each.state for each in fleet.status().hosts] == ["up"] * 3)
+        stacks, arns = {region: fleet.client(region, service_name="cloudformation") for region in (EAST, OHIO)}, []
+        assert ended(stacks[OHIO], "old", "CREATE_COMPLETE") == {"Shop": shop}
+        for region, verb in ((EAST, "create"), (OHIO, "create"), (EAST, "update")):
+            body = template(C=cluster(MultiRegionProperties={"WitnessRegion": WEST, "Clusters": arns}))
+            getattr(stacks[region], f"{verb}_stack")(StackName="pair", TemplateBody=body)
+            [made] = ended(stacks[region], "pair", f"{verb.upper()}_COMPLETE").values()
+            arns = [fleet.client(region).get_cluster(identifier=made)["arn"]]
+        assert fleet.client().get_cluster(identifier=made)["status"] == "ACTIVE"
+        for each in stacks.values():
+            each.delete_stack(StackName=(arn := each.describe_stacks(StackName="pair")["Stacks"][0]["StackId"]))
+            ended(each, arn, "DELETE_COMPLETE")
+        assert identifiers(fleet.client()) == set()
