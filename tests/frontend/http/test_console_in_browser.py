@@ -792,6 +792,22 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.page.close()
 
 
+def test_bill(tmp_path: Path, open_console: Open) -> None:
+    with Service(tmp_path) as service:
+        with service.connect(service.client().create_cluster(tags={"Name": "shop"})) as session:
+            session.execute("CREATE TABLE t AS SELECT repeat('x', 10000) FROM generate_series(1, 2000)")
+        until(lambda: any(each["stored_bytes"] for each in service.call("GetBill")["accounts"]))
+        console = open_console(service.addresses.api_url)
+        console.sign_in({"Access key ID": service.key.id, "Secret access key": service.key.secret})
+        console.visit("Bill")
+        console.shows("100,000 DPUs")
+        console.shows("shop")
+        console.inspect("bill")
+        with console.page.expect_download() as saved:
+            console.page.get_by_role("button", name="CSV", exact=True).click()
+        assert saved.value.path().read_text("utf-8-sig").startswith('"account","hour","compute_dpu"')
+
+
 def open_fleet(fleet: Fleet, number: int, open_console: Open) -> Console:
     service = fleet.services[number]
     console = open_console(service.addresses.api_url, "net::ERR_")
