@@ -39,6 +39,7 @@ def exchange_usage(state: State, links: Links, metering: Metering) -> None:
 
     metering.publish = lambda uses: links.broadcast(_USES, (links.name, uses))
     metering.ledger.gather = gather
+    metering.ledger.has_silent_hosts = lambda: not state.hosts.keys() <= links.present.keys()
     links.endpoint.serve(_USES, lambda _, report, __: metering.receive(*report))
     links.serve(_BATCHES, own_batches)
     links.on_change.append(forget_silent)

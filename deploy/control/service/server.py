@@ -165,12 +165,7 @@ async def _serve(
         )
         files = _certificates(settings)
         store = ClusterStore(settings)
-        if store.isolation is not None:
-            from deploy.control.service.broker import serve_broker
-
-            closing.enter_context(serve_broker(settings, store, store.isolation))
-        else:
-            logger.info("accounts are not isolated: all clusters run as this user (see the setting isolate_accounts)")
+        _isolate(settings, store, closing)
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
         lifecycle, fleet = Lifecycle(settings, store, supervisor, StreamHost(settings, store, supervisor)), None
@@ -232,6 +227,15 @@ async def _serve(
         ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         notifier.notify("STOPPING=1")
         ended.pop().result()  # raises the error of a task that has failed
+
+
+def _isolate(settings: ServiceSettings, store: ClusterStore, closing: contextlib.AsyncExitStack) -> None:
+    if store.isolation is not None:
+        from deploy.control.service.broker import serve_broker
+
+        closing.enter_context(serve_broker(settings, store, store.isolation))
+    else:
+        logger.info("accounts are not isolated: all clusters run as this user (see the setting isolate_accounts)")
 
 
 def _aws_services(stacks: Runner, scope: BackupScope, metering: Metering) -> list[AwsService]:

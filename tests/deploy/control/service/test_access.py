@@ -233,7 +233,7 @@ def test_a_cluster_cannot_invent_series(tmp_path: Path) -> None:
     forged = [("boreal_host_up", ()), (valid[0], (("le", "7"),)), ("boreal_sessions", (("__name__", "up"),))]
     samples = [(valid, float("nan")), (valid, -5.0), *[(each, 1.0) for each in (valid, *forged)]]
     activity = ClusterActivity(ServiceSettings(data_directory=str(tmp_path)))
-    asyncio.run(activity.record("a", Activity([], samples, samples)))
+    asyncio.run(activity.record("a", "0" * 12, Activity([], samples, samples)))
     assert (activity.totals, activity.values("a", ("boreal_host_up", "boreal_sessions"))) == ({valid: 1}, {})
 
 
