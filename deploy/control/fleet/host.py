@@ -39,6 +39,7 @@ from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.service.api import Calls
+from deploy.control.service.audit import record_action
 from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
@@ -256,6 +257,8 @@ class FleetHost:
             await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
 
         await self._control.transact(work)
+        action = "DrainHost" if is_draining else "CancelDrain"
+        await asyncio.to_thread(record_action, self._settings.directory, action, {"host": name})
         return True
 
     def _is_steward(self, record: Cluster) -> bool:

@@ -195,8 +195,7 @@ def test_a_rotation_under_load_locks_out_a_retired_host(tmp_path: Path) -> None:
         fleet.launch(2)
         fleet.connect(2, cluster, key=key).close()
         assert not exposed()
-        log = "".join(each.read_text() for each in tmp_path.glob("?/service/audit*/**/*") if each.is_file())
-        log += "".join(each.read_text() for each in tmp_path.glob("?/service/audit*") if each.is_file())
+        log = "".join(each.read_text() for each in tmp_path.glob("?/service/**/audit*.log"))
         for action in (
             "CreateJoinToken",
             "JoinHost",
