@@ -284,10 +284,10 @@ class FleetHost:
             if is_draining and self._links.is_up(found[0].name) and (why := drain_obstacle(self._state, found[0].name)):
                 raise Unavailable(why)
             await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
-            action = "DrainHost" if is_draining else "CancelDrainHost"
-            await asyncio.to_thread(record_action, self._settings.directory, action, {"host": found[0].name})
 
         await self._control.transact(work)
+        action = "DrainHost" if is_draining else "CancelDrain"
+        await asyncio.to_thread(record_action, self._settings.directory, action, {"host": name})
         return True
 
     def _is_steward(self, record: Cluster) -> bool:
