@@ -210,7 +210,9 @@ async def _serve(
         closing.callback(Path(path).unlink, missing_ok=True)
         audit = AuditLog(settings.directory, settings.audit_bytes_max, copies=fleet.audit_copies if fleet else None)
         stacks = Runner(settings, calls, fleet.records if fleet else store, tables, audit)
-        metrics = ServiceMetrics(settings, store, supervisor, monitor, lambda: router.certificates.expiry_times)
+        metrics = ServiceMetrics(
+            settings, store, supervisor, monitor, metering, lambda: router.certificates.expiry_times
+        )
         scope = fleet.backup_scope if fleet else SingleScope(store, lifecycle, tables)
         services = _aws_services(stacks, scope, metering)
         api = await closing.enter_async_context(
