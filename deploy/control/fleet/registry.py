@@ -76,7 +76,8 @@ class Registry:
 
         async def run() -> Response:
             # The key was looked up in this host's file, which may not have the revocations of its copy yet.
-            if self._state.keys.get(caller.key.id, caller.key).revoked_at is not None:
+            names = [caller.key.id, *([caller.key.session.role_key_id] if caller.key.session else [])]
+            if any(self._state.keys.get(name, caller.key).revoked_at is not None for name in names):
                 raise ApiError("UnrecognizedClientException", "The security token included in the request is invalid.")
             return await self._operations.call(request, caller)
 
@@ -222,6 +223,11 @@ class Registry:
                 raise invalid(
                     f"cluster {each.identifier} has another witnessRegion ({each.witness_region or 'none'}) than this "
                     f"one ({cluster.witness_region or 'none'}): all peers must name the same one"
+                )
+            if each.is_customer_key != cluster.is_customer_key:
+                raise invalid(
+                    f"only one of the clusters {each.identifier} and {cluster.identifier} has a kmsEncryptionKey, but "
+                    "both would store all rows: create the other again with a key"
                 )
         names = {each.identifier for each in group}
         if len(slots) < MEMBERS or any({each.identifier, *each.peers} != names for each in group):

@@ -42,7 +42,7 @@ from journal.errors import BorealError
 logger = logging.getLogger(__name__)
 
 FILE_NAME = "usage.ledger"
-POST_SECONDS = (60.0, 900.0)
+POST_SECONDS = (60, 900)
 """The (minimum, maximum) interval between two commits. Between those, it follows from `POSTED_BYTES_PER_SECOND`."""
 POSTED_BYTES_PER_SECOND = 500
 CLOSE_SECONDS_MAX = 5.0
@@ -53,10 +53,12 @@ class Ledger:
 
     Attributes:
         gather: Returns the batches of all hosts, and the names of the hosts that have not answered.
+        has_silent_hosts: Checks whether a host of the fleet is not connected.
     """
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore, tables: Tables) -> None:
         self.gather: Callable[[], Awaitable[tuple[list[Batch], list[str]]]] = self._gather_here
+        self.has_silent_hosts: Callable[[], bool] = bool
         self._settings = settings
         self._store = store
         self._accounts = store.accounts
@@ -131,7 +133,11 @@ class Ledger:
         """Post until the task is canceled."""
         size_bytes, (shortest, longest) = 0, POST_SECONDS
         while True:
-            await asyncio.sleep(min(max(size_bytes / POSTED_BYTES_PER_SECOND, shortest), longest))
+            # After old disk images, any commit keeps a silent host from bringing back changes that only it knows.
+            for seconds in range(shortest, longest + 1, shortest):
+                await asyncio.sleep(shortest)
+                if seconds * POSTED_BYTES_PER_SECOND >= size_bytes and not self.has_silent_hosts():
+                    break
             size_bytes = await self.post()
 
     async def close(self) -> None:

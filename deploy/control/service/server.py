@@ -27,8 +27,12 @@ import sdnotify
 from deploy.control.service import administration
 from deploy.control.service.administration import Administration, Override
 from deploy.control.service.api import AwsService, Calls, serve_api
+from deploy.control.service.audit import AuditLog, Copies
 from deploy.control.service.backup_api import backup_service
 from deploy.control.service.backups import BackupScope, SingleScope
+from deploy.control.service.cloudformation.api import CloudFormation
+from deploy.control.service.cloudformation.runner import Runner
+from deploy.control.service.cloudtrail import cloudtrail
 from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.isolation import public_environment
@@ -39,18 +43,19 @@ from deploy.control.service.metrics import ServiceMetrics
 from deploy.control.service.model import BILL_OPERATIONS
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import SingleHost
-from deploy.control.service.operations import Operations
+from deploy.control.service.operations import Operations, Records
 from deploy.control.service.restores import Adopter, serve_restore
 from deploy.control.service.router import Router
 from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.control.service.stream_host import StreamHost
+from deploy.control.service.sts import Sts
 from deploy.control.service.supervisor import Destinations, Supervisor
 from deploy.control.service.tables import LocalTables, Tables
 from deploy.server import logs
 from deploy.server.admin.api import SERVICE_SOCKET_NAME
 from deploy.server.certificates import LocalTls, derive_secret, ensure_local_tls
-from deploy.server.client_environment import admin_key, client_variables, publish
+from deploy.server.client_environment import ENDPOINT_VARIABLES, admin_key, client_variables, publish
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import lock
 from deploy.server.node.process import keep_watchdog
@@ -72,6 +77,8 @@ class Fleet(Adopter, Protocol):
 
     calls: Calls
     tables: Tables
+    records: Records
+    audit_copies: Copies
     backup_scope: BackupScope
     metering: Metering
     override: Override
@@ -158,12 +165,7 @@ async def _serve(
         )
         files = _certificates(settings)
         store = ClusterStore(settings)
-        if store.isolation is not None:
-            from deploy.control.service.broker import serve_broker
-
-            closing.enter_context(serve_broker(settings, store, store.isolation))
-        else:
-            logger.info("accounts are not isolated: all clusters run as this user (see the setting isolate_accounts)")
+        _isolate(settings, store, closing)
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
         lifecycle, fleet = Lifecycle(settings, store, supervisor, StreamHost(settings, store, supervisor)), None
@@ -206,17 +208,20 @@ async def _serve(
         command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
+        audit = AuditLog(settings.directory, settings.audit_bytes_max, copies=fleet.audit_copies if fleet else None)
+        stacks = Runner(settings, calls, fleet.records if fleet else store, tables, audit)
         metrics = ServiceMetrics(
             settings, store, supervisor, monitor, metering, lambda: router.certificates.expiry_times
         )
         scope = fleet.backup_scope if fleet else SingleScope(store, lifecycle, tables)
-        services = [*_aws_services(settings, calls, tables), backup_service(settings, calls, scope)]
-        services.append(AwsService("dsql", BILL_OPERATIONS, metering.ledger.get_bill))
+        services = _aws_services(stacks, scope, metering)
         api = await closing.enter_async_context(
-            serve_api(settings, calls, destinations, api_sockets, router.certificates.local, metrics.routes, services)
+            serve_api(
+                settings, calls, destinations, api_sockets, router.certificates.local, metrics.routes, services, audit
+            )
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
-        tasks += [spawn(maintenance.run(scope)), spawn(metrics.disk.run())]
+        tasks += [spawn(maintenance.run(scope)), spawn(metrics.disk.run()), spawn(stacks.run())]
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
@@ -226,9 +231,24 @@ async def _serve(
         ended.pop().result()  # raises the error of a task that has failed
 
 
-def _aws_services(settings: ServiceSettings, calls: Calls, tables: Tables) -> list[AwsService]:
+def _isolate(settings: ServiceSettings, store: ClusterStore, closing: contextlib.AsyncExitStack) -> None:
+    if store.isolation is not None:
+        from deploy.control.service.broker import serve_broker
+
+        closing.enter_context(serve_broker(settings, store, store.isolation))
+    else:
+        logger.info("accounts are not isolated: all clusters run as this user (see the setting isolate_accounts)")
+
+
+def _aws_services(stacks: Runner, scope: BackupScope, metering: Metering) -> list[AwsService]:
     """Return the services on the API port besides DSQL."""
-    return []
+    return [
+        CloudFormation(stacks).service,
+        Sts(stacks.keys).service,
+        cloudtrail(stacks.audit),
+        backup_service(stacks.settings, stacks.calls, scope),
+        AwsService("dsql", BILL_OPERATIONS, metering.ledger.get_bill),
+    ]
 
 
 async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncExitStack) -> list[socket.socket]:
@@ -319,7 +339,7 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool, 
         key=key, region=settings.region, host=settings.pg_host, port=settings.pg_port, tls=files
     )
     url = api_url(settings)
-    variables |= {"AWS_ENDPOINT_URL_DSQL": url, "CLUSTER_ZONE": settings.zone}
+    variables |= dict.fromkeys(ENDPOINT_VARIABLES, url) | {"CLUSTER_ZONE": settings.zone}
     if settings.api_uses_tls:
         variables["AWS_CA_BUNDLE"] = str(files.bundle_file)
     addresses = Addresses(

@@ -606,7 +606,7 @@ class Supervisor:
                 self.on_metered(record, message)
                 continue
             if isinstance(message, Activity):
-                await self.activity.record(cluster.identifier, message)
+                await self.activity.record(cluster.identifier, record.account, message)
                 continue
             if isinstance(message, Locked):
                 self.locked.add(cluster.identifier)

@@ -29,6 +29,8 @@ from tests.deploy.control.service.kinesis import (
     stream_request,
 )
 from tests.deploy.control.service.test_api import policy
+from tests.deploy.control.service.test_aws_services import cluster as cluster_resource
+from tests.deploy.control.service.test_aws_services import ended, template
 from tests.deploy.control.service.test_copies import source, wait
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.usefixtures("aws")]
@@ -47,7 +49,7 @@ def aws() -> Iterator[Aws]:
 
 @pytest.fixture(scope="module")
 def service(aws: Aws, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    with Service(tmp_path_factory.mktemp("streams"), **ALLOWED) as running:
+    with Service(tmp_path_factory.mktemp("streams"), webhook_destinations_allowed="localhost", **ALLOWED) as running:
         yield running
 
 
@@ -278,3 +280,32 @@ def test_a_stream_has_the_commits_of_all_regions(tmp_path: Path, standbys: tuple
         fleet.client(OHIO).delete_stream(**ids(stream))
         fleet.client(OHIO).get_waiter("stream_not_exists").wait(**ids(stream), WaiterConfig=QUICKLY)
         assert len(fleet.run(1, ohio, SLOTS)) == 1
+
+
+@pytest.mark.release
+def test_a_stack_tags_replaces_and_deletes_a_stream(service: Service) -> None:
+    dsql, stacks = service.client(), service.client(service_name="cloudformation")
+    kinesis = Target(dsql.create_cluster()).request["targetDefinition"]["kinesis"]
+    target = {"Kinesis": {"StreamArn": kinesis["streamArn"], "RoleArn": kinesis["roleArn"]}}
+
+    def body(of: str) -> str:
+        properties = {
+            "ClusterIdentifier": {"Ref": of},
+            "TargetDefinition": target,
+            "Ordering": "UNORDERED",
+            "Format": "JSON",
+        }
+        return template(
+            S={"Type": "AWS::DSQL::Stream", "Properties": properties}, A=cluster_resource(), B=cluster_resource()
+        )
+
+    arn = stacks.create_stack(StackName="s", TemplateBody=body("A"))["StackId"]
+    made = ended(stacks, arn, "CREATE_COMPLETE")
+    stacks.update_stack(StackName="s", UsePreviousTemplate=True, Tags=[{"Key": "k", "Value": "v"}])
+    assert ended(stacks, arn, "UPDATE_COMPLETE") == made
+    assert dsql.list_tags_for_resource(resourceArn=made["S"])["tags"] == {"k": "v"}
+    stacks.update_stack(StackName="s", TemplateBody=body("B"))
+    assert made["B"] in ended(stacks, arn, "UPDATE_COMPLETE")["S"]
+    assert [len(dsql.list_streams(clusterIdentifier=made[name])["streams"]) for name in "AB"] == [0, 1]
+    stacks.delete_stack(StackName="s")
+    assert ended(stacks, arn, "DELETE_COMPLETE") == {}
