@@ -102,6 +102,7 @@ class Part(msgspec.Struct):
         is_silent: True if the transaction only records consumer progress or advisory locks.
         is_erasure: True if it requests an erasure, which waits until every slot has moved past it.
         size_bytes: The size of the decoded rows, or of the event if that is larger and this is its only part.
+        row_bytes: The size of the decoded rows if this is the only part; otherwise 0.
         encoded: Cache of encoded output, shared by consumers that use the same format and options.
         parts: Cache of the filtered copies that `of` returns, by database OID.
     """
@@ -128,6 +129,7 @@ class Part(msgspec.Struct):
     is_erasure: bool = False
     catalogs_before: Catalogs | None = None
     size_bytes: int = 0
+    row_bytes: int = 0
     encoded: dict[Any, Any] = {}
     parts: dict[int, Part] = {}
 

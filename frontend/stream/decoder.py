@@ -207,7 +207,7 @@ class Decoder:
                     if relation.prefix not in unwanted:
                         part.changes.append(self._change(relation, write, event.commit_ts, number))
                     number += 1
-        size_bytes = end_lsn - lsn
+        size_bytes, part.row_bytes = end_lsn - lsn, self._part_bytes
         part.size_bytes = size_bytes if size_bytes > self._part_bytes else self._part_bytes
         self._old_rows.advance_past(event)
         return part

@@ -62,7 +62,7 @@ class JournalTailer:
         self.stay_awake = stay_awake
         self.followers: set[ChangeReader] = set()
         self.reading = 0
-        self.streamed_bytes = 0  # the size of the transactions with changes that all readers have received
+        self.streamed_bytes = 0  # the size of the rows that all readers have received
         self._waiting: set[asyncio.Future[None]] = set()
         self._new: deque[LocatedEvent] = deque()
         self._parts: deque[Part] = deque()
@@ -317,7 +317,7 @@ class ChangeReader:
         """
         database = self.database
         self._batch = [part if database is None else part.of(database) for part in await self._next(seconds_max)]
-        self._tail.streamed_bytes += sum([part.size_bytes for part in self._batch if part.changes])
+        self._tail.streamed_bytes += sum([part.row_bytes or part.size_bytes for part in self._batch if part.changes])
         return self._batch
 
     async def _next(self, seconds_max: float) -> list[Part]:
