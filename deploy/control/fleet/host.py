@@ -11,9 +11,12 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+import msgspec
 from msgspec.structs import replace
 
+from deploy.control.fleet import restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
+from deploy.control.fleet.audit_copies import AuditCopies
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.control import Control
@@ -25,7 +28,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.monitor import FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
-from deploy.control.fleet.placement import Capacity, plan
+from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.registry import MEMBERS, Registry
 from deploy.control.fleet.relay import Relay
@@ -33,21 +36,28 @@ from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.set_aside import SetAside
 from deploy.control.fleet.state import Changes, Host, State
+from deploy.control.fleet.state_backup import StateBackup
 from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.fleet.usage_exchange import exchange_usage
 from deploy.control.service.administration import Override
 from deploy.control.service.api import Calls
+from deploy.control.service.audit import Copies, record_action
+from deploy.control.service.audit_store import AuditStore
+from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metering import Metering
+from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
+from deploy.control.service.operations import Records
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
-from deploy.control.service.tables import Tables
+from deploy.control.service.tables import FILE_NAME as RECORDS_NAME
+from deploy.control.service.tables import Tables, stored_rows
 from deploy.server.config import ConfigError
 from deploy.server.sandbox.faults import Faults, FaultyNetwork
 from journal.channel import Kind
@@ -97,7 +107,6 @@ class FleetHost:
         self._store = store
         self._supervisor = supervisor
         self._maintenance = maintenance
-        maintenance.is_in_charge = self._is_steward
         key = settings.read_fleet_key()
         state = self._state = State(settings.directory, key)
         if not (state.version or settings.fleet_seeds):
@@ -129,10 +138,24 @@ class FleetHost:
         self._set_aside = SetAside(state, links, tasks, store, supervisor)
         loads = Loads(links, tasks, supervisor)
         monitor = FleetMonitor(
-            store, supervisor, maintenance, state, links, loads, api_url(settings), self._own_problems, self._problems
+            store,
+            supervisor,
+            maintenance,
+            state,
+            links,
+            loads,
+            api_url(settings),
+            self._own_problems,
+            self._problems,
+            self._differences,
         )
+        self.monitor: Monitor = monitor
         self._registry = Registry(settings, control, links, store, loads, monitor)
         self.calls: Calls = self._registry
+        self.records: Records = self._registry
+        self.audit_copies: Copies = AuditCopies(AuditStore(settings.directory, settings.audit_bytes_max), links, tasks)
+        self._state_backup = StateBackup(settings, control, links, tasks, self._is_steward, self._registry.save)
+        self.backup_scope: BackupScope = self._state_backup
         self.override: Override = self._registry.override
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
@@ -194,7 +217,7 @@ class FleetHost:
     async def leave(self) -> None:
         """Tell the other hosts to send no more clients, and wait for their standbys to take this host's votes."""
         self._links.announce(is_stopping=True)
-        await self._takeover.wait_for_standbys()
+        await asyncio.gather(self._takeover.wait_for_standbys(), self.audit_copies.spread())
 
     async def close(self) -> None:
         """End all connections and background work."""
@@ -213,6 +236,7 @@ class FleetHost:
         known = self._state.hosts.get(self._own.name)
         own = replace(self._own, is_draining=known is not None and known.is_draining)
         changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
+        changes = restoration.progress(self._settings, self._state, self._links, self._store) | changes
         if own != known:
             changes["host", own.name] = own
         return changes | self._admission.contribution()
@@ -223,17 +247,30 @@ class FleetHost:
         self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
         if self._links.is_removed:
             raise Unavailable(f"this host {REMOVED}. {JOIN_HINT}")
+        if self._state.version:
+            await self._adopt_records()
         if self._state.version and self._changes():
             await self._control.transact(lambda: self._admission.commit(self._changes()))
 
+    async def _adopt_records(self) -> None:
+        """Enter the records from before this host joined, except where the fleet has or had one of the same name."""
+        if rows := stored_rows(self._settings.directory):
+            own = {(table, name): msgspec.Raw(body) for table, name, body in rows}
+            await self._control.change(
+                lambda: {key: own[key] for key in own if "/".join(key) not in self._state.digest}
+            )
+            file = self._settings.directory / RECORDS_NAME
+            file.replace(file.with_suffix(".joined"))
+
     def _announce_failures(self) -> None:
-        nodes = self._nodes
+        nodes, damaged = self._nodes, self._maintenance.damaged
         self._links.announce(
-            failing=nodes.failing(self._maintenance.damaged), locked=nodes.locked(), unfit=nodes.unfit()
+            failing=nodes.failing(damaged), damaged=nodes.damaged(damaged), locked=nodes.locked(), unfit=nodes.unfit()
         )
 
     async def _publish_now(self, _: bool) -> list[str]:
         await self._publish()
+        await self.audit_copies.spread()
         return await self._control.spread()
 
     async def _drain(self, request: tuple[str, bool]) -> bool:
@@ -243,9 +280,14 @@ class FleetHost:
             found = [each for each in self._state.hosts.values() if name in (each.name, f"{each.address}:{each.port}")]
             if len(found) != 1:
                 raise Unavailable(f"the fleet has {len(found) or 'no'} hosts that match {name}")
+            # A drain that cannot finish would only keep new clusters out of the region.
+            if is_draining and self._links.is_up(found[0].name) and (why := drain_obstacle(self._state, found[0].name)):
+                raise Unavailable(why)
             await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
 
         await self._control.transact(work)
+        action = "DrainHost" if is_draining else "CancelDrain"
+        await asyncio.to_thread(record_action, self._settings.directory, action, {"host": name})
         return True
 
     def _is_steward(self, record: Cluster) -> bool:
@@ -264,7 +306,9 @@ class FleetHost:
                 f"the files of {len(kept)} removed member(s) cannot be compared with their clusters, such as "
                 f"{kept[0]}; delete them unless hosts have run from old disk images"
             )
-        return self._maintenance.warnings + keys + self.metering.warnings()
+        if self._state_backup.error:
+            keys.append(f"the backup of the fleet's state has failed: {self._state_backup.error}")
+        return self._maintenance.warnings + keys + restoration.warnings(self._store) + self.metering.warnings()
 
     async def _differences(self, _: bool) -> list[str]:
         found = [f"{each} has changes that the fleet has lost" for each in self._state.all_set_aside()]
@@ -344,6 +388,10 @@ class FleetHost:
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
+        problems += filter(
+            None, [drain_obstacle(state, name) for name, each in state.hosts.items() if each.is_draining]
+        )
+        problems += restoration.problems(state)
         degraded, moving, outdated = [], [], []
         releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
         for key, placement in state.placements.items():

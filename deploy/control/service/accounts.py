@@ -150,6 +150,8 @@ class Accounts:
 
     def source_bytes(self, copy: Cluster) -> int:
         """Return the logical size of a cluster's source, or 0 if it has none."""
+        if copy.backup is not None:
+            return copy.backup.size_bytes or self.size(copy.backup.sources[0].identifier).size_bytes
         source = self.clusters.get(copy.source.identifier) if copy.source else None
         return self.size(source.journal_key).size_bytes if source else 0
 

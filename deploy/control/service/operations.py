@@ -25,7 +25,15 @@ from msgspec.structs import replace
 
 from deploy.control.service import model
 from deploy.control.service.accounts import Accounts
-from deploy.control.service.clusters import DATA_NAME, Cluster, Receipt, Source, new_cluster, new_identifier
+from deploy.control.service.clusters import (
+    DATA_NAME,
+    BackupSource,
+    Cluster,
+    Receipt,
+    Source,
+    new_cluster,
+    new_identifier,
+)
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.model import ApiError, invalid, over_quota
 from deploy.control.service.settings import ServiceSettings
@@ -49,29 +57,40 @@ Result = tuple[Cluster, Response]
 
 
 class Caller(NamedTuple):
-    """The key that signed a call, the IP address that the call came from, and the region that it was signed for."""
+    """The key that signed a call, the IP address that the call came from, and the region that it was signed for.
+
+    Attributes:
+        precondition: Runs with each permission check, and so within the call's transaction. It raises to end the call.
+    """
 
     key: AccessKey
     address: str
     region: str = ""
     memberships: Memberships = NO_MEMBERSHIPS
+    precondition: Callable[[], None] | None = None
 
     def may(self, action: str, arn: str, policy: str = "") -> bool:
-        """Check whether the caller may perform `[SERVICE:]ACTION` on a resource that has this policy document."""
+        """Check whether the caller may perform `dsql:ACTION` on a resource that has this policy document."""
         parsed = parse_policy(policy) if policy else None
-        return is_allowed(self.key, _qualified(action), arn, self.address, parsed, self.memberships)
+        return is_allowed(self.key, f"dsql:{action}", arn, self.address, parsed, self.memberships)
 
     def require(self, action: str, arn: str, policy: str = "") -> None:
         """Raise AccessDeniedException unless the caller may perform the action."""
+        if self.precondition is not None:
+            self.precondition()
         if not self.may(action, arn, policy):
             raise ApiError(
                 "AccessDeniedException",
-                f"User: {self.key.principal} is not authorized to perform: {_qualified(action)} on resource: {arn}",
+                f"User: {self.key.principal} is not authorized to perform: dsql:{action} on resource: {arn}",
             )
 
 
-def _qualified(action: str) -> str:
-    return action if ":" in action else f"dsql:{action}"
+class RestoreCluster(model.CreateCluster, frozen=True, kw_only=True):
+    """Creates a cluster from a backup that the caller may read. It has no route; `backup_api` sends it."""
+
+    backup: BackupSource
+    peer_regions: tuple[str, ...]
+    witness_region: str
 
 
 class Records(Protocol):
@@ -135,7 +154,8 @@ class Operations:
             # The source's lock keeps it from being deleted before the copy's record exists.
             source = request.source.point_in_time.source_cluster_identifier if request.source else ""
             async with self._store.lock(CREATION_LOCK), self._store.lock(_identifier(source)):
-                cluster = await self.prepare(request, caller)
+                peer_count = len(request.peer_regions) if isinstance(request, RestoreCluster) else 0
+                cluster = await self.prepare(request, caller, 1 + peer_count)
                 if self._store.get(cluster.identifier) is None:
                     await self.save(None, cluster)
                     cluster = self._store.get(cluster.identifier) or cluster  # a fleet adds the placement
@@ -172,6 +192,9 @@ class Operations:
 
     async def save(self, old: Cluster | None, new: Cluster) -> None:
         """Save a record, and start the work that its change calls for."""
+        if self._lifecycle is not None and old is not None and old.takes_clients and new.status == "DELETING":
+            has_data = (self._store.directory(new.identifier) / DATA_NAME).exists()
+            new = replace(new, awaits_backup=has_data and bool(self._settings.backup_target))
         await self._store.save(new)
         if self._lifecycle is not None:
             self._lifecycle.follow(old, new)
@@ -228,6 +251,9 @@ class Operations:
         )
         if request.source is not None:
             cluster = self._with_source(cluster, request.source.point_in_time, caller, now)
+        if isinstance(request, RestoreCluster):
+            cluster = self._with_backup(cluster, request, caller)
+        if cluster.status == "CREATING":
             self._store.accounts.require_bytes(cluster.account, self._store.accounts.source_bytes(cluster))
         if (wanted := request.multi_region_properties) and wanted.multi_region_enabled is not False:
             cluster = self._with_peers(replace(cluster, status="PENDING_SETUP"), wanted, caller)
@@ -299,6 +325,25 @@ class Operations:
             cluster, status="CREATING", source=origin, recovery_days=source.recovery_days, profile=source.profile
         )
 
+    def _with_backup(self, cluster: Cluster, request: RestoreCluster, caller: Caller) -> Cluster:
+        if request.peer_regions or request.witness_region:
+            cluster = self._with_peers(
+                replace(cluster, status="PENDING_SETUP"),
+                model.MultiRegionProperties(request.witness_region, multi_region_enabled=True),
+                caller,
+            )
+            caller.require("AddPeerCluster", self._arn(cluster))
+        sources = sorted(request.backup.sources, key=lambda each: (not each.kms_key, not self._is_here(each)))
+        if sources[0].kms_key:
+            cluster = replace(cluster, kms_key=sources[0].kms_key, is_customer_key=sources[0].is_customer_key)
+        return replace(
+            cluster,
+            status="CREATING",
+            backup=request.backup,
+            profile=sources[0].profile,
+            peer_regions=request.peer_regions,
+        )
+
     def _list(self, request: model.ListClusters, caller: Caller) -> Response:
         """List in the order of IDs. The token is the last ID of a page, so changes between pages skip nothing."""
         account, after = caller.key.account, request.next_token or ""
@@ -358,7 +403,7 @@ class Operations:
     def _vpc_endpoint(self, request: model.ById, cluster: Cluster, caller: Caller) -> Result:
         """Return the cluster's endpoint, which is private for the clients in `source_vpcs`."""
         return cluster, {
-            "serviceName": f"com.amazonaws.{self._settings.region}.dsql-boreal",
+            "serviceName": vpc_service_name(self._settings.region),
             "clusterVpcEndpoint": self._settings.endpoint(cluster.identifier),
         }
 
@@ -531,6 +576,11 @@ class Operations:
         }
 
 
+def vpc_service_name(region: str) -> str:
+    """Return the name of a region's VPC endpoint service, which is only a label."""
+    return f"com.amazonaws.{region}.dsql-boreal"
+
+
 def _resource(request: model.ById | model.ByArn) -> tuple[str, str | None]:
     """Return the ID or ARN of a request's cluster, and the ID of its stream if it names one."""
     if isinstance(request, model.ById):
@@ -566,10 +616,12 @@ def _identifier(name: str) -> str:
 def receipt_of(request: model.Shape, caller: Caller) -> Receipt | None:
     """Return the receipt of a request that has a client token. Each principal has its own tokens."""
     token = getattr(request, "client_token", None)
-    if token is None:
-        return None
-    content = msgspec.json.encode((type(request).__name__, request), order="sorted")
-    return Receipt(f"{caller.key.principal} {token}", hashlib.sha256(content).hexdigest())
+    return None if token is None else Receipt(f"{caller.key.principal} {token}", digest_of(request))
+
+
+def digest_of(request: model.Shape) -> str:
+    """Return a hash of a request's operation and parameters."""
+    return hashlib.sha256(msgspec.json.encode((type(request).__name__, request), order="sorted")).hexdigest()
 
 
 def is_retry(receipt: Receipt | None, earlier: Receipt | None) -> bool:

@@ -276,7 +276,7 @@ class Supervisor:
         return process.channel.offer(message, client)
 
     def _is_suspended(self, identifier: str) -> bool:
-        return (record := self._store.get(identifier)) is not None and record.is_suspended
+        return (record := self._store.get(identifier)) is not None and record.refuses_clients
 
     def end_sessions(self, record: Cluster) -> None:
         """Stop a node and its forwarders without moving their sessions."""
@@ -306,6 +306,8 @@ class Supervisor:
 
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
+        if (record := self._store.get(identifier)) is not None and record.awaits_backup:
+            raise not_active(self._settings, replace(record, status="DELETING"))
         deadline = time.monotonic() + self._settings.wake_seconds_max
         if self._is_suspended(identifier):
             raise _suspended()
@@ -397,7 +399,7 @@ class Supervisor:
             return not_active(self._settings, None)
         if identifier in self.unfit:
             return _cannot_connect("this member of the cluster has failed", "The service's log says more.")
-        return None if record.takes_clients else not_active(self._settings, record)
+        return None if record.takes_clients or record.awaits_backup else not_active(self._settings, record)
 
     async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
         while cluster.process is None or not cluster.process.takes_clients:
@@ -604,7 +606,7 @@ class Supervisor:
                 self.on_metered(record, message)
                 continue
             if isinstance(message, Activity):
-                await self.activity.record(cluster.identifier, message)
+                await self.activity.record(cluster.identifier, record.account, message)
                 continue
             if isinstance(message, Locked):
                 self.locked.add(cluster.identifier)

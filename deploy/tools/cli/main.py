@@ -406,7 +406,7 @@ for _command in (
     stream,
 ):
     main.add_command(_command)
-for _name in ("check", "deploy", "logs", "package", "upgrade"):
+for _name in ("check", "deploy", "logs", "package", "restore", "upgrade"):
     fleet.add_command(hosts.commands[_name])
 for _each in accounts.COMMANDS:
     fleet.add_command(_each)

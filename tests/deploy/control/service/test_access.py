@@ -6,6 +6,7 @@ Method: real clients against one `boreal serve --profile postgres` whose cluster
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import http.client
 import json
@@ -25,10 +26,15 @@ import psycopg
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from deploy.control.service.activity import ClusterActivity
+from deploy.control.service.channel import Activity, Series
+from deploy.control.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKeys
 from loadtest.service import ZONE, Service, wait_until
 from tests.deploy.control.service.aws import refused
 from tests.deploy.control.service.test_runtime import wait_until_asleep
+from tests.frontend.http.sql_client import bridge
+from tests.frontend.http.webhook_receiver import Receiver
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.long]
 
@@ -38,6 +44,7 @@ PUBLIC, PRIVATE = "127.0.0.1", "127.0.0.2"
 @pytest.fixture(scope="module")
 def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
     settings = {"profile": "postgres", "source_vpcs": f"vpc-1={PRIVATE}/32", "organizations": "o-1=000000000000"}
+    settings["webhook_destinations_allowed"] = "localhost,*.{account}.{region}.invalid"
     with Service(tmp_path_factory.mktemp("access"), idle_seconds=0.01, wake_seconds_max=300, **settings) as running:
         yield running
     assert "Traceback" not in running.log.read_text()
@@ -91,6 +98,41 @@ def test_sql_over_http_survives_sleep(service: Service, cluster: str) -> None:
     large = post(service, cluster, "SELECT repeat('x', 9000) FROM generate_series(1, 1000)", pause=0.3)
     assert len(large["rows"]) == 1000
     assert post(service, "unknown", "SELECT 1")["error"]["code"] == "08004"
+
+
+def test_an_idle_websocket_survives_sleep(tmp_path: Path) -> None:
+    with Service(tmp_path, awake_max=1, idle_seconds=0.01, wake_seconds_max=120) as service:
+        cluster, other = service.create(), service.create()
+        context = ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"])
+        with (
+            bridge(f"wss://{PUBLIC}:{service.pg_port}/v2", context, f"{cluster}.{ZONE}") as dsn,
+            psycopg.connect(dsn, user="admin", password=service.login(cluster)["password"], autocommit=True) as session,
+        ):
+            session.execute("CREATE TEMPORARY TABLE t (n serial, v text)")
+            for number in (1, 2, 3):
+                service.query(other, "SELECT 1")  # It wakes only after the first cluster has gone to sleep.
+                wait_until_asleep(service, other)
+                added = session.execute("INSERT INTO t (v) VALUES (%s) RETURNING n", ["x" * 100**number])
+                assert added.fetchall() == [(number,)]
+    assert "Traceback" not in service.log.read_text()
+
+
+def test_webhooks_reach_only_allowed_destinations(service: Service, cluster: str) -> None:
+    create = "SELECT sys.create_webhook(%s, %s, 't')"
+    with closing(Receiver()) as receiver, service.connect(cluster) as connection:
+        connection.execute("CREATE TABLE t (id int PRIMARY KEY)")
+        for host in ("127.0.0.1", "[::1]", "2130706433", "localhost@127.0.0.1", "a.000000000000.eu-west-1.invalid"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege, match="webhook_destinations_allowed"):
+                connection.execute(create, ["w", f"http://{host}/"])
+        with connection.transaction(force_rollback=True):
+            connection.execute(create, ["w", "http://a.000000000000.us-east-1.invalid/"])
+        connection.execute(create, ["open", receiver.url.replace("127.0.0.1", "localhost")])
+        connection.execute(create, ["closed", "http://localhost:1/"])
+        connection.execute("INSERT INTO t VALUES (1)")
+        refusals = "SELECT count(*) FROM sys.webhooks WHERE error ~ 'does not allow its address'"
+        wait_until(lambda: connection.execute(refusals).fetchall() == [(2,)])
+        connection.execute("SELECT sys.drop_webhook('open'), sys.drop_webhook('closed')")
+    assert receiver.bodies == []
 
 
 def test_a_stream_keeps_its_cluster_awake(service: Service, cluster: str) -> None:
@@ -157,11 +199,11 @@ def test_metrics_and_logins_reach_the_service(service: Service, cluster: str) ->
     own, other = keys.all()[0], keys.create("other", account="111111111111")
     wait_until(lambda: f'boreal_cluster_awake{{cluster="{cluster}"}} 0' in scrape(service, own.id, own.secret)[1])
     families = text_string_to_metric_families(scrape(service, own.id, own.secret)[1])
-    samples = [sample for family in families for sample in family.samples if sample.labels["cluster"] == cluster]
+    samples = [sample for family in families for sample in family.samples if sample.labels.get("cluster") == cluster]
     assert [sample.value for sample in samples if "22012" in sample.labels.values()] == [2]
     assert cluster not in service.awake()
     status, text = scrape(service, other.id, other.secret)
-    assert (status, "cluster=" in text) == (200, False)
+    assert (status, text) == (200, "")
     keys.revoke(other.id)
     for key_id, secret in ((own.id, other.secret), (other.id, other.secret), (other.id, "")):
         assert scrape(service, key_id, secret)[0] == 401
@@ -172,6 +214,27 @@ def test_metrics_and_logins_reach_the_service(service: Service, cluster: str) ->
         (PUBLIC, "AccessDenied", None),
         *[(PRIVATE, None, {"arn": own.principal})] * 2,
     ]
+
+
+def test_a_host_has_health_checks_and_metrics_for_its_operator(service: Service, cluster: str) -> None:
+    for path in ("/health", "/ready"):
+        with closing(http.client.HTTPConnection(PUBLIC, service.api_port)) as connection:
+            connection.request("GET", path)
+            assert connection.getresponse().status == 200
+    key = AccessKeys(service.data / "access-keys.json").create("prometheus", actions=["dsql:GetFleet"])
+    with service.connect(cluster) as session, session.transaction():
+        wait_until(lambda: f'boreal_ready{{cluster="{cluster}"}} 1' in scrape(service, key.id, key.secret)[1])
+    wait_until(lambda: cluster not in scrape(service, key.id, key.secret)[1])
+    assert "\nboreal_disk_room_bytes " in scrape(service, key.id, key.secret)[1]
+
+
+def test_a_cluster_cannot_invent_series(tmp_path: Path) -> None:
+    valid: Series = ("boreal_loop_wait_seconds_bucket", (("le", "+Inf"),))
+    forged = [("boreal_host_up", ()), (valid[0], (("le", "7"),)), ("boreal_sessions", (("__name__", "up"),))]
+    samples = [(valid, float("nan")), (valid, -5.0), *[(each, 1.0) for each in (valid, *forged)]]
+    activity = ClusterActivity(ServiceSettings(data_directory=str(tmp_path)))
+    asyncio.run(activity.record("a", "0" * 12, Activity([], samples, samples)))
+    assert (activity.totals, activity.values("a", ("boreal_host_up", "boreal_sessions"))) == ({valid: 1}, {})
 
 
 @pytest.mark.release
