@@ -98,11 +98,7 @@ def residency_refusal(settings: ServiceSettings, hosts: Iterable[Host], group: l
 
 
 class StateBackup:
-    """Implements `BackupScope` for a fleet.
-
-    Attributes:
-        error: Why this host could not write the latest state, or "".
-    """
+    """Implements `BackupScope` for a fleet."""
 
     def __init__(
         self,

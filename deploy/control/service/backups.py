@@ -65,9 +65,14 @@ class Backup(msgspec.Struct, order=True, rename="camel"):
 
 
 class BackupScope(Protocol):
-    """The clusters that share this host's backups: a `SingleScope`, or a fleet."""
+    """The clusters that share this host's backups: a `SingleScope`, or a fleet.
+
+    Attributes:
+        error: Why this host could not back up the fleet's state, or "".
+    """
 
     tables: Tables
+    error: str
 
     def clusters(self) -> Iterable[Cluster]:
         """Return all clusters, as the API sees them."""
@@ -93,6 +98,7 @@ class SingleScope:
 
     def __init__(self, store: ClusterStore, lifecycle: Lifecycle, tables: Tables) -> None:
         self.tables = tables
+        self.error = ""
         self.clusters = store.all
         self._store = store
         self._lifecycle = lifecycle
@@ -143,6 +149,11 @@ class Backups:
         self._threads = ThreadPoolExecutor(2 * JOBS_MAX + 1)  # a silent bucket must not block the threads that save
         self._errors: dict[str, str] = {}
         self._jobs: dict[str, _Job] = {}
+
+    @property
+    def failure_count(self) -> int:
+        """Return how many backups have failed, counting that of the fleet's state."""
+        return len(self._errors) + bool(self._scope.error)
 
     @property
     def errors(self) -> dict[str, str]:

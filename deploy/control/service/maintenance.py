@@ -54,6 +54,11 @@ class Maintenance:
         return self._backups.latest if self._backups is not None else {}
 
     @property
+    def failed_backup_count(self) -> int:
+        """Return how many of this host's backups have failed."""
+        return self._backups.failure_count if self._backups is not None else 0
+
+    @property
     def warnings(self) -> list[str]:
         """Return one sentence for each kind of work that has failed."""
         failed = [each for each in self._errors if read_outcome(self._store.directory(each), _KIND).error]

@@ -38,7 +38,7 @@ SERVICE_GAUGES = {
     "boreal_clusters": "The fleet's clusters, awake or not, by `kind` (`tenant` or `system`) and `health`: `healthy`, "
     "`degraded` (lacks a voter), `unavailable` (lacks a quorum) or `locked`.",
     "boreal_history_differences": "Findings that this host's files have another history than the fleet's.",
-    "boreal_backups_failed": "Clusters whose latest backup by this host has failed.",
+    "boreal_backups_failed": "Clusters whose latest backup by this host has failed, and the fleet's state.",
     "boreal_account_quota_ratio": "The used share of each `quota` above 0 that the operator has set for an `account`.",
     "boreal_accounts_over_disk_share": "Accounts that have used up their share of this host's disk.",
 }

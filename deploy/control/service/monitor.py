@@ -67,7 +67,8 @@ class Monitor:
             oldest = min(each.current_at for each in backups)
             found.append(("boreal_backup_timestamp_seconds", {}, oldest))
             found.append(("boreal_backup_overdue", {}, time.time() - oldest > 2 * backup_seconds))
-            found.append(("boreal_backups_failed", {}, sum(each.has_failed for each in backups)))
+        if (failed_count := self._maintenance.failed_backup_count) or backups:
+            found.append(("boreal_backups_failed", {}, failed_count))
         return found
 
     async def cluster_report(self, peers: list[Cluster]) -> NodeReport:
