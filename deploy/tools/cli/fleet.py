@@ -49,7 +49,9 @@ def init(config_file: Path | None) -> None:
             "Start it with `boreal serve`.",
         )
     _run_stopped(found, settings)
-    click.echo(f"created a fleet; keep a copy of {settings.fleet_key_file} in a safe place, because a restore needs it")
+    click.echo(
+        f"created a fleet; unless restore_public_key is set, a restore needs a copy of {settings.fleet_key_file}"
+    )
     click.echo("start this host with `boreal serve`, and run `boreal fleet token` for each other host")
 
 
