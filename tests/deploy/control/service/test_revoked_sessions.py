@@ -19,7 +19,7 @@ import psycopg
 import pytest
 
 from frontend.http.sql_request import startup_messages
-from frontend.wire.auth.access_keys import AccessKey, AccessKeys
+from frontend.wire.auth.access_keys import AccessKey, AccessKeys, Trust
 from frontend.wire.auth.sigv4 import create_token
 from loadtest.service import ZONE, Service, wait_until
 from tests.deploy.control.service.aws import cluster_command, denying
@@ -57,10 +57,12 @@ def wait_for_revocation(session: psycopg.Connection[Any]) -> None:
     assert sqlstates == ["28000"]
 
 
-@pytest.mark.parametrize("cause", ["key", "policy"])
+@pytest.mark.parametrize("cause", ["key", "role", "policy"])
 def test_every_kind_of_session_ends(service: Service, cause: str) -> None:
-    cluster, key = service.create(), keys_of(service).create("leaver")
-    token, url = token_of(key, cluster), f"https://127.0.0.1:{service.pg_port}"
+    trust = Trust("https://issuer.example", "boreal", ("*",)) if cause == "role" else None
+    cluster, key = service.create(), keys_of(service).create("role/leaver", trust=trust)
+    signer = key.new_session("workload", 900) if trust else key
+    token, url = token_of(signer, cluster), f"https://127.0.0.1:{service.pg_port}"
     tls = {"ssl": ssl.create_default_context(cafile=service.variables["DSQL_PGSSLROOTCERT"])}
     tls["server_hostname"] = f"{cluster}.{ZONE}"
 
@@ -77,7 +79,7 @@ def test_every_kind_of_session_ends(service: Service, cause: str) -> None:
     def revoke() -> float:
         shown = "SELECT FROM sys.sessions WHERE principal = %s"
         wait_until(lambda: other.execute(shown, [key.principal]).rowcount == len(sessions) + 3)
-        if cause == "key":
+        if cause != "policy":
             keys_of(service).revoke(key.id)
         else:
             statement = json.loads(denying("DbConnectAdmin"))["Statement"] | {"Principal": {"AWS": key.principal}}
