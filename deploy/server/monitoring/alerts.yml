@@ -8,137 +8,200 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} is not ready to serve clients. Run `boreal status` on it for the reason."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} is not ready to serve clients. Run `boreal status` on it for the reason."
       - alert: BorealDiskFull
         expr: "boreal_disk_room_bytes == 0"
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full. Free space as described in docs/guides/disk-space.md."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The disk of {{ $labels.instance }} is full. Free space as described in docs/guides/disk-space.md."
       - alert: BorealDiskLow
         expr: "boreal_disk_room_bytes < 0.15 * boreal_disk_size_bytes < 10737418240"
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Only {{ $value | humanize1024 }}B of disk space are left on {{ $labels.instance }}."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}Only {{ $value | humanize1024 }}B of disk space are left on {{ $labels.instance }}."
       - alert: BorealDiskFills
         expr: "boreal_disk_until_full_seconds < 21600"
         for: 30m
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}."
       - alert: BorealDiskSlow
         expr: "boreal_disk_synchronization_seconds > 0.025"
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "High fsync latency on {{ $labels.instance }} is delaying commits. Check its disk."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}High fsync latency on {{ $labels.instance }} is delaying commits. Check its disk."
       - alert: BorealCommitsSlow
         expr: "histogram_quantile(0.99, sum by (instance, le) (rate(boreal_commit_seconds_bucket[5m]))) > 1"
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check fsync latency, the other members and event loop lag."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check fsync latency, the other members and event loop lag."
       - alert: BorealLoopBusy
         expr: "histogram_quantile(0.99, sum by (instance, le) (rate(boreal_loop_wait_seconds_bucket[5m]))) > 0.1"
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "p99 event loop lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check for CPU saturation and long statements."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}p99 event loop lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Check for CPU saturation and long statements."
       - alert: BorealReplicationLags
         expr: "histogram_quantile(0.5, sum by (instance, le) (rate(boreal_replication_lag_seconds_bucket[5m]))) > 5"
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "Median replication lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}Median replication lag on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
       - alert: BorealMemberUnreachable
         expr: "boreal_member_connected == 0"
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} cannot reach member {{ $labels.member }}. Check that host and the network."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} cannot reach member {{ $labels.member }}. Check that host and the network."
       - alert: BorealMemberLags
         expr: "boreal_member_entries_behind > 5000"
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.member }} is {{ $value }} journal entries behind the leader."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.member }} is {{ $value }} journal entries behind the leader."
       - alert: BorealFeedLags
         expr: "boreal_feed_lag_seconds > 5"
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind the journal. Check its CPU use and network."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} is {{ $value | humanizeDuration }} behind the journal. Check its CPU use and network."
       - alert: BorealRangeUnreadable
         expr: "boreal_ranges{replicas=\"0\"} > 0"
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} key ranges have no serving replica, so reading them fails. Start their storage nodes."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $value }} key ranges have no serving replica, so reading them fails. Start their storage nodes."
       - alert: BorealStorageNodeUnreachable
         expr: "boreal_storage_node_reachable == 0"
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot reach storage node {{ $labels.node }}. Check that host and the network."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} cannot reach storage node {{ $labels.node }}. Check that host and the network."
       - alert: BorealStorageFills
         expr: "boreal_storage_node_disk_free_ratio < 0.15"
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "The disk of storage node {{ $labels.node }} is almost full. Add a storage node."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The disk of storage node {{ $labels.node }} is almost full. Add a storage node."
       - alert: BorealClockWrong
         expr: "boreal_clock_distrusted == 1"
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "Clock skew on {{ $labels.instance }} exceeds its error bound. Check its time synchronization."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}Clock skew on {{ $labels.instance }} exceeds its error bound. Check its time synchronization."
       - alert: BorealCertificateEnds
         expr: "boreal_certificate_expires_timestamp_seconds - time() < 2592000"
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "The certificate in {{ $labels.setting }} on {{ $labels.instance }} expires soon. Renew it and reload the node."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The certificate in {{ $labels.setting }} on {{ $labels.instance }} expires soon. Renew it and reload the node."
       - alert: BorealBackupOverdue
         expr: "boreal_backup_overdue == 1"
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "The backup of {{ $labels.instance }} is overdue. Check that `boreal data backup` is still running."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}A backup of {{ $labels.instance }} is overdue. Check `boreal status`, or that `boreal data backup` runs."
       - alert: BorealJournalHeld
         expr: "boreal_journal_held == 1"
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "The journal on {{ $labels.instance }} is growing because old events cannot be removed. Run `boreal status` for the reason."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The journal on {{ $labels.instance }} is growing because old events cannot be removed. Run `boreal status` for the reason."
       - alert: BorealOldSnapshot
         expr: "boreal_oldest_snapshot_age_seconds > 3600"
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "A transaction on {{ $labels.instance }} has been open for more than an hour. Find its session in pg_stat_activity."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}A transaction on {{ $labels.instance }} has been open for more than an hour. Find its session in pg_stat_activity."
       - alert: BorealLockWaits
         expr: "boreal_lock_waiting > 20"
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} sessions on {{ $labels.instance }} are waiting for locks. Find the blocking sessions with pg_blocking_pids()."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $value }} sessions on {{ $labels.instance }} are waiting for locks. Find the blocking sessions with pg_blocking_pids()."
+      - alert: BorealScrapeFails
+        expr: "up == 0 and on (job, instance) max_over_time(boreal_disk_size_bytes[1d])"
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}Prometheus cannot scrape {{ $labels.instance }}. Check that it runs, and the credentials of the scrape."
+      - alert: BorealHostLost
+        expr: "avg by (job, host, region) (boreal_host_up) <= 0.5"
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The fleet cannot reach host {{ $labels.host }} in {{ $labels.region }}. Start it, or drain it."
+      - alert: BorealClustersUnavailable
+        expr: "min by (job, kind) (boreal_clusters{health=\"unavailable\"}) > 0"
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $value }} {{ $labels.kind }} cluster(s) have no quorum. Run `boreal status` for their names."
+      - alert: BorealClustersDegraded
+        expr: "max by (job, kind) (boreal_clusters{health=\"degraded\"}) > 0"
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $value }} {{ $labels.kind }} cluster(s) lack a voter. Run `boreal status` for their names."
+      - alert: BorealNodesFail
+        expr: "boreal_host_nodes{state=\"failing\"} > 0"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $value }} node(s) on {{ $labels.instance }} keep crashing or are damaged. Its log has the reason."
+      - alert: BorealHistoriesDiffer
+        expr: "boreal_history_differences > 0"
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} has changes that the fleet lacks. Run `boreal status` for the details."
+      - alert: BorealBackupFails
+        expr: "boreal_backups_failed > 0"
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} cannot back up {{ $value }} cluster(s). Run `boreal status` for the reason."
+      - alert: BorealAccountNearQuota
+        expr: "max by (job, account, quota) (boreal_account_quota_ratio) > 0.9"
+        for: 15m
+        labels:
+          severity: info
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}Account {{ $labels.account }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.quota }}."
+      - alert: BorealDiskShareUsed
+        expr: "boreal_accounts_over_disk_share > 0"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $value }} account(s) have used up their disk space on {{ $labels.instance }}. `boreal status` names them."
