@@ -50,10 +50,17 @@ class GatewayServices:
             peers.append(own.peer)
         return {peer.name: peer for peer in peers}
 
-    def distant_sql_members(self) -> dict[str, Peer]:
-        """Return the `sql_members` of all regions other than this member's."""
+    def distant_sql_members(self, *, includes_unknown: bool = False) -> dict[str, Peer]:
+        """Return the `sql_members` of all regions other than this member's.
+
+        Args:
+            includes_unknown: With several regions, add the full members that have not connected yet. A member that
+                wakes may have a quorum with the witness first, and its locks must reach the others later.
+        """
         transport = self._replica.transport
         serving = [peer for peer in transport.peers if transport.has_gateway_at(peer.name)]
+        if includes_unknown and transport.is_multi_region():
+            serving += [peer for peer in transport.peers if not (peer.witness or transport.region_of(peer.name))]
         return {peer.name: peer for peer in serving if transport.region_of(peer.name) != transport.region}
 
     def granting_leader(self) -> Peer | None:

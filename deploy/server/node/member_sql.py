@@ -70,7 +70,8 @@ class MemberSql(SqlPart):
     def _distant_roster(self) -> dict[str, Peer]:
         if self._for_gateways is None:
             return {}
-        return gateways_outside(self.services.view, self.config.node.region) | self._for_gateways.distant_sql_members()
+        members = self._for_gateways.distant_sql_members(includes_unknown=bool(self.context.hosted_as))
+        return gateways_outside(self.services.view, self.config.node.region) | members
 
     def _granting_leader(self) -> Peer | None:
         return self._for_gateways.granting_leader() if self._for_gateways is not None else None

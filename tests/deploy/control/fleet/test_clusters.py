@@ -119,6 +119,14 @@ def test_locks_reach_the_other_region_from_the_first_statement_after_sleep(fleet
             holder.execute(write)
             with fleet.connect(*waiting) as waiter, pytest.raises(psycopg.errors.LockNotAvailable):
                 waiter.execute(write)
+    fleet.sleep()
+    fleet.stop(1)  # so that the holder's node wakes with only the witness
+    with fleet.connect(0, first) as holder:
+        holder.execute(write.replace("= 50", "= 0"))
+        fleet.start(1)
+        fleet.settle()
+        with fleet.connect(1, second) as waiter, pytest.raises(psycopg.errors.LockNotAvailable):
+            waiter.execute(write)
 
 
 def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
