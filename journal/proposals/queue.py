@@ -30,6 +30,7 @@ from journal.event import (
     Outcome,
     Proposal,
     Verdict,
+    WriteKind,
     decode_entry,
     decode_writes,
     encode_block,
@@ -41,7 +42,7 @@ from journal.proposals.group_commit import Wait, group_commit_for
 from journal.proposals.pending import Callback, LateEntry, Ordered, Waiting
 from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Forwarder
-from journal.raft.free_space import COPIES, FreeSpace
+from journal.raft.free_space import COPIES, GRACE_BYTES, FreeSpace
 from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
 from journal.settings import ReplicaSettings
@@ -278,7 +279,12 @@ class ProposalQueue:
                 return True
             writes = decode_writes(content.packed)
         if values := [value for key, value, _ in writes if key >= FIRST_TABLE]:
-            return space.allows_deletes and not any(values) and len(item.data) <= spare_bytes
+            has_grace = (
+                item.proposal is not None
+                and min(space.disk_bytes, space.quota_bytes + GRACE_BYTES) > 0
+                and any(kind == WriteKind.DELETE for key, _, kind in writes if key >= FIRST_TABLE)
+            )
+            return space.allows_deletes and (has_grace or not any(values)) and len(item.data) <= spare_bytes
         return sum([len(value) for _, value, _ in writes]) <= spare_bytes
 
     def _has_space(self) -> bool:

@@ -26,6 +26,11 @@ UNLIMITED = 1 << 62
 """The room of a member that does not measure it, as in a simulation."""
 COPIES = 3
 """How often a member stores the bytes of an entry: in the Raft log, the event log and the storage view."""
+ALLOWANCE_BYTES_MAX = 64 << 10
+ALLOWANCE_STEP_BYTES = 1 << 10
+"""A token bucket for DROP, locks and leases after a quota's second limit. Each `set_quota` adds one step."""
+GRACE_BYTES = COPIES * (16 << 20)
+"""How far beyond a quota's first limit a deletion may also write rows, as its triggers and foreign keys do."""
 
 
 class _Report(NamedTuple):
@@ -55,10 +60,14 @@ class FreeSpace:
         self.reserve_bytes = 0
         self.left_bytes = self._granted_bytes = self._own_bytes = self._quorum_bytes = UNLIMITED
         self.disk_bytes = self._quota_end = self._spare_end = UNLIMITED
-        self._knows_quorum = False
+        self._knows_quorum = self._uses_allowance = False
 
     def set_quota(self, room_bytes: int, spare_bytes: int) -> None:
         """Limit the disk space that the next proposals may take: those that add rows, and all of them."""
+        allowance_bytes = ALLOWANCE_BYTES_MAX
+        if self._uses_allowance:
+            allowance_bytes = min(allowance_bytes, max(self.spare_bytes, 0) + ALLOWANCE_STEP_BYTES)
+        self._uses_allowance, spare_bytes = spare_bytes < ALLOWANCE_BYTES_MAX, max(spare_bytes, allowance_bytes)
         self._spent_bytes = self._spent()
         self._quota_end, self._spare_end = self._spent_bytes + room_bytes, self._spent_bytes + spare_bytes
         self.left_bytes = self._granted_bytes = min(self.left_bytes, room_bytes)

@@ -23,7 +23,7 @@ from deploy.control.fleet.identity import found
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.placement import Capacity, choose, emptied, with_node
 from deploy.control.fleet.state import ADMISSIONS, FILE_NAME, Changes, Host, Placement, State
-from deploy.control.fleet.state_backup import LINEAGE, SavedState, new_name
+from deploy.control.fleet.state_backup import LINEAGE, SavedState, new_name, require_no_later_state
 from deploy.control.service.audit import record_action
 from deploy.control.service.clusters import SYSTEM, BackupSource, Cluster, ClusterStore, Failure
 from deploy.control.service.fleet_keys import FleetKeys
@@ -66,6 +66,8 @@ async def restore(settings: ServiceSettings, address: str, saved: SavedState, sa
             raise ConfigError(f'the lost fleet had another {name}: set {name} = "{value}"')
     if any(settings.directory.glob("clusters/*")):
         raise ConfigError(f"{settings.directory} has clusters: restore into an empty directory")
+    if settings.backup_target:
+        await asyncio.to_thread(require_no_later_state, settings.backup_target, saved)
     for file in (*settings.directory.glob(f"{FILE_NAME}*"), settings.access_keys_file):
         file.unlink(missing_ok=True)
     with contextlib.closing(State(settings.directory, FleetKeys.parse(saved.fleet_key))) as state:
@@ -124,7 +126,7 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
         addresses.append(first.backup.address)
     ends = {each: _end_us(each) for each in dict.fromkeys(addresses)}
     address, failure = max(ends, key=ends.__getitem__), first.failure if first.status == "FAILED" else None
-    if point is not None and point.status == "EXPIRED":
+    if point is not None and (point.status == "EXPIRED" or 0 < ends[address] < point.erased_us):
         failure = Failure("INTERNAL_ERROR", "its backup lacks an erasure")
     elif ends[address]:
         outcome = f"its last commit is from {exact_time(ends[address])}"

@@ -74,6 +74,13 @@ def read_saved_state(address: str, key: str) -> SavedState:
         raise
 
 
+def require_no_later_state(address: str, saved: SavedState) -> None:
+    """Raise BackupError if a fleet that is restored from an outdated copy would overwrite the state in its target."""
+    later = f"{FOLDER}/{max(row.version for row in saved.rows) + 1:020d}"
+    if any(item.name > later for item in open_target(address).items(FOLDER)):
+        raise BackupError("this host's backup_target has a later state: restore from there, or set another one")
+
+
 def residency_refusal(settings: ServiceSettings, hosts: Iterable[Host], group: list[Cluster]) -> str:
     """Return why `region_sets` keeps the rows of these peers out of a host's target, or ""."""
     hosts, regions = list(hosts), {region for each in group for region in (each.region, each.witness_region)} - {""}

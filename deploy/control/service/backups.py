@@ -44,9 +44,11 @@ JOBS_MAX = 4
 """How many scheduled backups run at a time, and how many others. One account gets half of each."""
 ATTEMPTS_MAX = 3
 POLL_SECONDS = 1.0
+CLUSTERS_PER_POLL = 2000
+"""A host with more clusters polls less often in proportion, because each round reads all records."""
+LISTING_SECONDS_MAX = 0.25
 RETRY_SECONDS = 5.0
 _KIND = "backup"
-_ERASED = "it has rows that were erased from the cluster later"
 _INCOMPLETE = "the cluster was deleted without a last backup, so its last commits may be missing"
 Result = TypeVar("Result")
 
@@ -179,19 +181,22 @@ class Backups:
                     for key in known.keys() - records.keys():
                         del known[key]
                 due_at = now - min(settings.backup_seconds / 10, CHECK_SECONDS_MAX)
+                pause_seconds = POLL_SECONDS * max(1, len(usable) / CLUSTERS_PER_POLL)
                 for key in sorted(records, key=lambda each: checked_at.get(each, due_at)):
                     record, erased_us = records[key], erasures.get(key, 0)
                     if self._supervisor.is_awake(record.identifier):
                         erased_us = read_erasure(self._store.directory(record.identifier))
                     job = _Job(key in requested or erased_us != erasures.get(key, 0), record.owner)
-                    if (job.is_requested or checked_at.get(key, due_at) <= due_at) and self._has_turn(key, job):
+                    is_due = checked_at.get(key, due_at) <= due_at and time.monotonic() < now + pause_seconds
+                    if (job.is_requested or is_due) and self._has_turn(key, job):
                         self._jobs[key], erasures[key], checked_at[key] = job, erased_us, now
-                        tasks.create_task(self._run_job(key, self._work(record)))
-                        await asyncio.sleep(0)  # most jobs find nothing to do, and end here
+                        task = tasks.create_task(self._run_job(key, self._work(record)))
+                        # Most jobs only list a folder. Without this wait, each would use up a turn for a whole round.
+                        await asyncio.wait([task], timeout=LISTING_SECONDS_MAX * is_due)
                 if "" not in self._jobs and self._scope.keeps_target():
                     self._jobs[""] = _Job(False, "")
                     tasks.create_task(self._run_job("", self._remove_deleted()))
-                await asyncio.sleep(POLL_SECONDS)
+                await asyncio.sleep(pause_seconds)
 
     def _has_turn(self, key: str, job: _Job) -> bool:
         alike = [each for each in self._jobs.values() if each.is_requested == job.is_requested]
@@ -343,8 +348,7 @@ class Backups:
         last, erased_us, name = read_outcome(directory, _KIND), read_erasure(directory), folder.rpartition("/")[2]
 
         def updated(point: RecoveryPoint) -> RecoveryPoint:
-            if point.status == "COMPLETED" and point.erased_us < erased_us:
-                point = replace(point, status="EXPIRED", message=_ERASED)
+            point = point.after_erasure(erased_us, now, settings.backup_keep_days)
             return replace(point, sources=sources_of(self._scope.group(key)))
 
         def decide() -> Changes:

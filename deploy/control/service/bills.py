@@ -22,6 +22,7 @@ from deploy.control.service.tables import Changes, Record, Table
 
 DAYS_KEPT = 64
 MONTHS_KEPT = 60
+SKEW_SECONDS_MAX = 3600
 CLUSTERS_MAX = 100
 """How many clusters are named in an account's month. Further ones count as `OTHER`."""
 OTHER = "(other)"
@@ -125,7 +126,8 @@ class Books:
         """Apply a size unless a later one is known. Every replica reports, and a host may do so days later."""
         old, is_deleted = self._get(SIZES, key) or Size(), key not in self._accounts.clusters
         if new > old and is_deleted == (new.commit_ts == DELETED_TS):
-            new = replace(new, at=max(new.at, old.at))
+            if old.at < new.at + SKEW_SECONDS_MAX:  # one wrong clock must not postpone all later changes
+                new = replace(new, at=max(new.at, old.at))
             self.changes[SIZES.name, key] = None if is_deleted else new
             if growth := new.size_bytes * new.region_count - old.size_bytes * old.region_count:
                 self._add(new.account, key, int(new.at), NO_WORK, growth)

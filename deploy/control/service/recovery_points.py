@@ -18,6 +18,7 @@ from deploy.control.service.clusters import DAY_SECONDS, Cluster, Receipt
 from deploy.control.service.tables import Table
 
 DEFAULT_VAULT = "Default"
+_ERASED = "it has rows that were erased from the cluster later"
 _SOURCE_FIELDS = (
     *("identifier", "account", "region", "profile"),
     *("policy", "is_suspended", "kms_key", "is_customer_key"),
@@ -74,6 +75,16 @@ class RecoveryPoint(msgspec.Struct, frozen=True, kw_only=True):
             return self
         expires_at = now + keep_days * DAY_SECONDS if keep_days else None
         return replace(self, is_growing=False, completed_at=now, expires_at=expires_at, message=self.message or message)
+
+    def after_erasure(self, erased_us: int, now: float, keep_days: float) -> RecoveryPoint:
+        """Return the record given its cluster's latest erasure. Erased rows age out as in a scheduled backup."""
+        if self.erased_us >= erased_us:
+            return self
+        new = replace(self, status="EXPIRED", message=_ERASED) if self.status == "COMPLETED" else self
+        end = now + keep_days * DAY_SECONDS
+        if keep_days and not self.is_growing and (self.expires_at is None or self.expires_at > end):
+            return replace(new, expires_at=end)
+        return new
 
 
 POINTS = Table("recovery point", RecoveryPoint)

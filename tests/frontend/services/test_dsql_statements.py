@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import threading
 import time
 from collections.abc import Iterator
 
@@ -120,6 +121,42 @@ def test_optimistic_ddl_waits_for_a_running_job(connection: Connection, job: str
         time.sleep(0.02)
         connection.execute(f"alter table t add c{n} int")
     assert succeeds(connection, identifier) is True
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_extended", [False, True])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "with l as (insert into log values (1)) update t set a = a + 1 where id = 1 returning 1",
+        "with l as (insert into log values (1)) select 1 from t where id = 1 for update",
+        "select f()",
+        "do 'begin perform f(); end'",
+        "do 'begin insert into log values (1); commit; update t set a = a + 1 where id = 1; end'",
+        "do 'begin insert into log values (1); commit; update t set a = a + 1 where id = 1; commit; end'",
+    ],
+)
+def test_a_retry_for_a_job_repeats_no_effect(
+    node: Server, connection: Connection, statement: str, is_extended: bool
+) -> None:
+    connection.execute(
+        "drop table if exists log; create table log (n int); create or replace function f() returns int language sql"
+        " as 'insert into log values (1); update t set a = a + 1 where id = 1 returning 1'"
+    )
+    assert succeeds(connection, value(connection, "create index async on t ((1 / (id - 2)))")) is False
+    connection.execute("set default_transaction_isolation = 'repeatable read'")
+    with node.connect() as rival:
+        rival.execute("begin isolation level read committed; update t set a = 100 where id = 1")
+        (ending := threading.Timer(0.2, rival.execute, ["commit"])).start()
+        try:
+            cursor, count = connection.execute(statement, binary=is_extended), 1
+            assert cursor.description is None or cursor.fetchall() == [(1,)]
+        except psycopg.errors.SerializationFailure:
+            count = int("commit" in statement)
+        finally:
+            ending.join()
+        assert value(rival, "select count(*) from log") == count
+        assert value(rival, "select a from t where id = 1 for update nowait") in (100, 101)
 
 
 def test_the_end_of_a_job_does_not_abort_a_writer(node: Server, connection: Connection) -> None:

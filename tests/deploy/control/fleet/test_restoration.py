@@ -129,16 +129,18 @@ def is_saved(fleet: Fleet, target: Path) -> bool:
 def test_no_cluster_returns_with_the_wrong_rows(tmp_path: Path) -> None:
     keys, target, later = FleetKeys.parse("ab" * 32), str(tmp_path / "target"), Table("later", int)
     changes: Changes = {(later.name, "row"): 7}
-    for name in ("saved", "unused", "missing", "erased", "deleted"):
+    for name in ("saved", "unused", "missing", "erased", "outdated", "deleted"):
         status = {"deleted": "DELETING", "saved": "PENDING_DELETE"}.get(name, "ACTIVE")
         changes["cluster", name] = Cluster(identifier=name, account="1", status=status, placement=name)
         changes["placement", name] = Placement(name, (Slot(EAST, "full", name),) * 3)
-    for name, status in (("missing", "COMPLETED"), ("erased", "EXPIRED")):
+    for name, status in (("missing", "COMPLETED"), ("erased", "EXPIRED"), ("outdated", "COMPLETED")):
         point = RecoveryPoint(
             identifier=name, key=name, sources=(), folder=f"fleet/{name}", created_at=0, status=status
         )
-        changes[POINTS.name, name] = replace(point, target="/moved", is_growing=True)
-    for name in ("saved", "erased", "deleted"):
+        changes[POINTS.name, name] = replace(
+            point, target="/moved", is_growing=True, erased_us=2 * (name == "outdated")
+        )
+    for name in ("saved", "erased", "outdated", "deleted"):
         (folder := Path(target, "fleet", name, "events")).mkdir(parents=True)
         (folder / "1-1-1-a-b").touch()
     with contextlib.closing(State(tmp_path, keys)) as state:
@@ -161,6 +163,19 @@ def test_no_cluster_returns_with_the_wrong_rows(tmp_path: Path) -> None:
             assert (state.clusters["erased"].status, state.deleted) == ("FAILED", {"deleted"})
             assert (state.clusters["saved"].backup.is_pending, state.read(later)) == (True, {"row": 7})
             rows = [row for row in asyncio.run(state.rows_after(0, "", -1)) if not row.key.startswith("host/")]
+
+
+def test_an_outdated_copy_does_not_replace_the_real_target(tmp_path: Path) -> None:
+    keys, real = FleetKeys.parse("ab" * 32), str(tmp_path / "real")
+    settings = ServiceSettings(data_directory=str(tmp_path / "host"), fleet_host="127.0.0.1", backup_target=real)
+    settings.directory.mkdir()
+    (folder := Path(real, "fleet/state")).mkdir(parents=True)
+    (folder / f"{8:020d}-name.age").touch()
+    with contextlib.closing(State(tmp_path, keys)) as state:
+        old, new = (SavedState(0, real, {}, keys.text(), {}, state.encode(each, {("t", "row"): 1})) for each in (7, 8))
+    with pytest.raises(BackupError, match="later state"):
+        asyncio.run(restoration.restore(settings, "/copy", old, print))
+    asyncio.run(restoration.restore(settings, "/copy", new, print))
 
 
 def test_backups_stay_in_their_region_set() -> None:

@@ -9,6 +9,7 @@ import json
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,7 @@ from deploy.control.service.tables import LocalTables, TableCache
 from deploy.tools.cli.main import main
 from frontend.errors import SqlError
 from frontend.wire.auth.access_keys import AccessKey
+from journal.raft.free_space import COPIES, FreeSpace
 from tests.deploy.control.fleet.fleets import until
 from tests.deploy.control.service.aws import Service, denying, refused
 
@@ -89,6 +91,16 @@ def test_a_month_with_replicas_retries_sleep_and_a_deletion(tmp_path: Path) -> N
     figures = [[each["accounts"][0][name] for name in ("total_dpu", "gigabyte_months", "cost")] for each in found]
     assert figures == [[1_100_000, 4, 8.99], [0, 3, 0.66], [0, 0, 0]]
     assert [sum(hour["gigabyte_months"] for hour in each["hours"]) for each in found] == pytest.approx([4, 3, 0])
+
+
+@pytest.mark.parametrize("error_days", [-20_000, -900, 900])
+def test_a_wrong_clock_does_not_move_later_storage(tmp_path: Path, error_days: int) -> None:
+    accounts = accounts_of(tmp_path, "a")
+    post, reports = poster(accounts, set()), [(0, 0, GIB), (0, error_days, GIB), (15, 15, 3 * GIB)]
+    for number, (commit_day, clock_day, size_bytes) in enumerate(reports, 1):
+        size = Size((APRIL + commit_day * DAY) * 10**6, APRIL + clock_day * DAY, size_bytes, "a")
+        post(Batch("host", number, {}, {"a": size}))
+    assert Books(accounts, []).bill("a", month_of(APRIL), APRIL + 40 * DAY)["accounts"][0]["gigabyte_months"] == 2
 
 
 def test_years_of_usage_take_a_fixed_number_of_rows(tmp_path: Path) -> None:
@@ -163,6 +175,48 @@ def test_a_tenant_gets_out_of_its_byte_quota(service: Service) -> None:
             refused("ServiceQuotaExceededException", "may store at most", dsql.create_cluster, source=source)
             session.execute(cure.encode())
             until(lambda: stored_bytes() == 0 and not insert())
+
+
+@pytest.mark.release
+def test_deletions_of_every_kind_work_at_the_quota(service: Service) -> None:
+    key = service.new_key(account="4" * 12)
+    with connect(service, key, service.client(key).create_cluster()) as session:
+        session.execute(
+            """CREATE TABLE t (n int PRIMARY KEY, u int UNIQUE, a int[]); CREATE INDEX ON t USING gin (a);
+            INSERT INTO t SELECT n, n, ARRAY[n] FROM generate_series(1, 9) n;
+            CREATE TABLE nulled (n int REFERENCES t ON DELETE SET NULL); INSERT INTO nulled VALUES (2);
+            CREATE TABLE cascaded (n int REFERENCES t ON DELETE CASCADE); INSERT INTO cascaded VALUES (3);
+            CREATE TABLE log (n int PRIMARY KEY);
+            CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO log VALUES (4); RETURN old; END';
+            CREATE TRIGGER f AFTER DELETE ON t FOR EACH ROW WHEN (old.n = 4) EXECUTE FUNCTION f();
+            CREATE TABLE big (v text PRIMARY KEY);
+            INSERT INTO big SELECT repeat(md5(n::text), 8) FROM generate_series(1, 20000) n"""
+        )
+        command(service, f"fleet quota {key.account} bytes=0")
+        until(lambda: failure(lambda: session.execute("INSERT INTO nulled VALUES (NULL)")))
+        for statement in (
+            "INSERT INTO log VALUES (0)",
+            "UPDATE t SET a = '{0}', u = -u",
+            "CREATE TABLE c AS TABLE t",
+            "CREATE INDEX ON big (v)",
+        ):
+            assert "storage quota" in failure(partial(session.execute, statement)), statement
+        for number in range(1, 5):
+            assert session.execute("DELETE FROM t WHERE n = %s", [number]).rowcount == 1
+        assert session.execute("DELETE FROM big").rowcount == 20000
+        session.execute("DROP TABLE t CASCADE")
+
+
+def test_an_account_beyond_its_share_cannot_fill_the_disk() -> None:
+    space, taken = FreeSpace("own", time.monotonic), []
+    for _ in range(100):
+        space.set_quota(-GIB, -GIB)
+        taken.append(space.spare_bytes)
+        space.left_bytes -= COPIES * space.spare_bytes
+    assert taken == [64 << 10] + [1 << 10] * 99
+    for _ in range(100):
+        space.set_quota(-GIB, -GIB)
+    assert space.spare_bytes == 64 << 10
 
 
 @pytest.mark.release

@@ -17,6 +17,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from deploy.control.service.background_commands import read_outcome
+from deploy.control.service.recovery_points import RecoveryPoint
 from deploy.control.service.wake_file import read_position
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import MARK
@@ -86,6 +87,26 @@ def test_incomplete_objects_make_way_for_new_ones(tmp_path: Path) -> None:
     assert [target.read(item.name).decode() for item in target.items("")] == sorted(kept)
 
 
+@pytest.mark.parametrize(
+    ("fields", "status", "expires_at"),
+    [
+        ({}, "EXPIRED", 86_400),
+        ({"expires_at": 1e9}, "EXPIRED", 86_400),
+        ({"expires_at": 0}, "EXPIRED", 0),
+        ({"status": "FAILED"}, "FAILED", 86_400),
+        ({"is_growing": True}, "EXPIRED", None),
+        ({"erased_us": 5}, "COMPLETED", None),
+    ],
+)
+def test_erased_rows_age_out_of_recovery_points(fields: Described, status: str, expires_at: int | None) -> None:
+    point = RecoveryPoint(
+        identifier="", key="", sources=(), folder="", created_at=0, **{"status": "COMPLETED"} | fields
+    )
+    for now in (0, 100):
+        point = point.after_erasure(5, now, keep_days=1)
+        assert (point.status, point.expires_at) == (status, expires_at)
+
+
 @pytest.mark.release
 def test_a_lost_folder_is_written_again(tmp_path: Path) -> None:
     with Service(tmp_path, backup_target=tmp_path / "target", backup_seconds=3, idle_seconds=0.3) as service:
@@ -128,6 +149,7 @@ def test_backups_obey_accounts_policies_and_erasure(tmp_path: Path) -> None:
         data = service.directory / "clusters" / cluster["identifier"] / "data"
         boreal("data", "history", "erase", "--before", "now", "--yes", "--data", data)
         until(lambda: client.describe_recovery_point(**point)["Status"] == "EXPIRED")
+        assert client.describe_recovery_point(**point)["CalculatedLifecycle"]["DeleteAt"]
         with pytest.raises(ClientError, match="erased"):
             restore(service, point)
         run(service, cluster, "INSERT INTO t VALUES ('last')")
