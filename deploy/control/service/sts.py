@@ -26,7 +26,7 @@ from frontend.wire.auth.access_keys import ISSUER_PATTERN, AccessKey, AccessKeys
 
 logger = logging.getLogger(__name__)
 
-ALGORITHMS = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512")
+ALGORITHMS = [f"{family}{bits}" for family in ("RS", "ES") for bits in (256, 384, 512)]
 CLOCK_SECONDS_MAX = 30
 KEYS_SECONDS_MAX = 300.0
 """For this long, a signing key that its issuer has withdrawn may still be accepted."""

@@ -133,7 +133,7 @@ def test_a_role_survives_a_rotation(fleet: Fleet) -> None:
         old = assume()
         boreal("fleet", "rotate", "--data", fleet.data(0))
         new = assume()
-    boreal("fleet", "rotate", "--finish", "--data", fleet.data(0))
+    boreal("fleet", "rotate", "--finish", "--yes", "--data", fleet.data(0))
     assert [fleet.services[1].keys.find(each) is not None for each in (old, new)] == [False, True]
 
 
