@@ -59,6 +59,7 @@ from deploy.control.service.supervisor import Destinations, Supervisor
 from deploy.control.service.tables import FILE_NAME as RECORDS_NAME
 from deploy.control.service.tables import Tables, stored_rows
 from deploy.server.config import ConfigError
+from deploy.server.data.disk_space import default_reserve_bytes
 from deploy.server.sandbox.faults import Faults, FaultyNetwork
 from journal.channel import Kind
 from journal.environment import Network
@@ -244,7 +245,8 @@ class FleetHost:
     async def _publish(self) -> None:
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
         self._announce_failures()
-        self._links.announce(free_bytes=2 ** shutil.disk_usage(self._settings.directory).free.bit_length() // 2)
+        total, _, free = shutil.disk_usage(self._settings.directory)
+        self._links.announce(free_bytes=2 ** free.bit_length() // 2, reserve_bytes=default_reserve_bytes(total))
         if self._links.is_removed:
             raise Unavailable(f"this host {REMOVED}. {JOIN_HINT}")
         if self._state.version:

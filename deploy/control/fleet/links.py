@@ -58,6 +58,7 @@ class Presence(msgspec.Struct, frozen=True):
         is_outdated: It cannot store the state or the access keys, so its nodes would miss revocations.
         hears: The hosts that it is connected to.
         free_bytes: Its free disk space, rounded down to a power of two so that it rarely changes.
+        reserve_bytes: The free disk space at which its tenants' writes stop.
     """
 
     name: str
@@ -74,13 +75,14 @@ class Presence(msgspec.Struct, frozen=True):
     is_outdated: bool = False
     unfit: frozenset[tuple[str, int]] = frozenset()
     digest: int = 0
+    reserve_bytes: int = FREE_BYTES_MIN
     damaged: frozenset[str] = frozenset()
     saved_version: int | None = None
 
     @property
     def has_space(self) -> bool:
         """Check whether the host's disk has room for new nodes."""
-        return self.free_bytes >= FREE_BYTES_MIN
+        return self.free_bytes >= min(FREE_BYTES_MIN, self.reserve_bytes)
 
 
 _PRESENCE = Kind[Presence, None]("presence")

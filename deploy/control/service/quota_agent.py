@@ -18,7 +18,8 @@ from storage.mvcc.logical_sizes import database_bytes
 
 REPORT_SECONDS = 0.5
 SPARE_BYTES_MIN = 64 << 10
-"""What each `Limits` allows for DROP, locks and leases, however much disk space the account has taken."""
+SPARE_REFILL_BYTES = 2 << 10
+"""The allowance for DROP, locks and leases when no other space is left, and how much of it each `Limits` restores."""
 
 
 class QuotaAgent:
@@ -46,7 +47,8 @@ class QuotaAgent:
             # The second half of the reserve is left to the control plane.
             spare_bytes = min(limits.spare_bytes, disk.free_bytes - disk.reserve_bytes // 2)
             room_bytes = min(COPIES * (limits.size_bytes - size_bytes), limits.room_bytes)
-            node.replica.space.set_quota(room_bytes, max(spare_bytes, SPARE_BYTES_MIN))
+            allowance = min(max(node.replica.space.spare_bytes, 0) + SPARE_REFILL_BYTES, SPARE_BYTES_MIN)
+            node.replica.space.set_quota(room_bytes, max(spare_bytes, allowance))
         if services is not None and (overflow := services.options.overflow) is not None:
             overflow.quota_free_bytes_min = disk.free_bytes - limits.spare_bytes
         if node.listener is not None and (own := self._wire_limits) is not None:

@@ -41,8 +41,8 @@ def fill(session: Connection, statement: str = "INSERT INTO t VALUES (%b)") -> t
 
 def test_one_account_takes_all_that_it_can(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
-        for number in HOSTS:  # a host needs 256 MB of free space to get new members
-            stack.enter_context(small_disk(tmp_path / str(number), 600))
+        for number in HOSTS:
+            stack.enter_context(small_disk(tmp_path / str(number), 400))
         fleet = stack.enter_context(Fleet(tmp_path, *[EAST] * 3, awake_max=2, clusters_max=12, wake_seconds_max=300))
         host = fleet.services[0]
         key, other = host.new_key(account="1" * 12), host.new_key(account="2" * 12)
@@ -78,6 +78,8 @@ def test_one_account_takes_all_that_it_can(tmp_path: Path) -> None:
             rows = [fill(session) for session in sessions[:3]]
             assert all("storage quota" in message for _, message in rows), rows
             messages, _ = fill(sessions[0], "SELECT pg_logical_emit_message(true, 'm', %b::bytea)")
+            sort = "SELECT repeat(md5(n::text), 100) FROM generate_series(1, 20000) n ORDER BY 1 OFFSET 20000"
+            assert "temporary file" in failure(lambda: sessions[0].execute(sort.encode()))
             own, seconds = host.call("CreateCluster", other), []
             victim = stack.enter_context(connect(host, other, own))
             victim.execute("CREATE TABLE t (v bytea)")
