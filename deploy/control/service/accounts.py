@@ -13,7 +13,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated, Protocol
 
 import msgspec
 
@@ -22,9 +22,6 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.tables import Table, TableCache
 from frontend.errors import SqlError
 from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
-
-if TYPE_CHECKING:
-    from deploy.control.service.clusters import Cluster
 
 CALLS_PER_SECOND = 100
 CALLS_BURST_SECONDS = 10
@@ -63,6 +60,21 @@ SIZES = Table("size", Size)
 """The sizes that have been billed, by `Cluster.journal_key`."""
 
 
+class _Cluster(Protocol):
+    """What quotas and bills need of `clusters.Cluster`, whose module imports this one."""
+
+    @property
+    def account(self) -> str: ...
+    @property
+    def status(self) -> str: ...
+    @property
+    def tags(self) -> Mapping[str, str]: ...
+    @property
+    def journal_key(self) -> str: ...
+    @property
+    def origin(self) -> tuple[str, int]: ...
+
+
 @dataclass
 class _Rate:
     """A token bucket, kept as the monotonic time at which it is full again."""
@@ -93,7 +105,7 @@ class Accounts:
         sizes: The latest reports from all hosts, which may be newer than `SIZES`.
     """
 
-    def __init__(self, settings: ServiceSettings, clusters: Mapping[str, Cluster]) -> None:
+    def __init__(self, settings: ServiceSettings, clusters: Mapping[str, _Cluster]) -> None:
         self.clusters = clusters
         self.read = TableCache().read
         self.sizes: dict[str, Size] = {}
@@ -148,12 +160,11 @@ class Accounts:
                 totals[cluster.account] += size.size_bytes if size.at else self.source_bytes(cluster)
         return totals
 
-    def source_bytes(self, copy: Cluster) -> int:
+    def source_bytes(self, copy: _Cluster) -> int:
         """Return the logical size of a cluster's source, or 0 if it has none."""
-        if copy.backup is not None:
-            return copy.backup.size_bytes or self.size(copy.backup.sources[0].identifier).size_bytes
-        source = self.clusters.get(copy.source.identifier) if copy.source else None
-        return self.size(source.journal_key).size_bytes if source else 0
+        identifier, size_bytes = copy.origin
+        source = self.clusters.get(identifier)
+        return size_bytes or self.size(source.journal_key if source else identifier).size_bytes
 
     def require_clusters(self, account: str, count: int) -> None:
         """Raise ServiceQuotaExceededException unless an account may have `count` more clusters."""

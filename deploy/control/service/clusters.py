@@ -237,6 +237,13 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         return self.placement or self.identifier
 
     @property
+    def origin(self) -> tuple[str, int]:
+        """Return the ID of the cluster that this one is a copy or restore of, or "", and its size if recorded, or 0."""
+        if self.backup is not None:
+            return self.backup.sources[0].identifier, self.backup.size_bytes
+        return self.source.identifier if self.source else "", 0
+
+    @property
     def owner(self) -> str:
         """Return a name that the clusters have in common which may share a Unix user."""
         return SYSTEM if self.identifier == SYSTEM else self.account
