@@ -509,10 +509,9 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self.abandon()
 
     def abandon(self) -> None:
-        """Close the log after a failure, without writing anything."""
+        """Close the log after a failure, without writing anything. The terms of its entries stay readable."""
         for segment in self._segments:
             segment.file.close()
-        self._segments = self._segments[-1:]
 
     # ---- writing ----------------------------------------------------------------------------------------------------
 

@@ -61,6 +61,15 @@ def test_entry_larger_than_a_segment() -> None:
     assert contents(opened(disk)) == [(b"a" * 20_000, 1, 1), (b"b", 2, 1)]
 
 
+def test_a_closed_log_still_knows_its_terms() -> None:
+    log = opened(SimulatedDisk())
+    for index in range(1, 6):
+        log.add(b"a" * 3000, index, index)
+        log.fsync()
+    log.close()
+    assert list(map(log.term_of, range(1, 6))) == [1, 2, 3, 4, 5]
+
+
 def test_on_a_real_directory(tmp_path: object) -> None:
     directory = f"{tmp_path}/raft"
     log = RaftLog(SystemDisk(), directory, segment_bytes=8192)

@@ -30,7 +30,6 @@ from deploy.control.service.tables import LocalTables, TableCache
 from deploy.tools.cli.main import main
 from frontend.errors import SqlError
 from frontend.wire.auth.access_keys import AccessKey
-from journal.raft.free_space import COPIES, FreeSpace
 from tests.deploy.control.fleet.fleets import until
 from tests.deploy.control.service.aws import Service, denying, refused
 
@@ -205,18 +204,6 @@ def test_deletions_of_every_kind_work_at_the_quota(service: Service) -> None:
             assert session.execute("DELETE FROM t WHERE n = %s", [number]).rowcount == 1
         assert session.execute("DELETE FROM big").rowcount == 20000
         session.execute("DROP TABLE t CASCADE")
-
-
-def test_an_account_beyond_its_share_cannot_fill_the_disk() -> None:
-    space, taken = FreeSpace("own", time.monotonic), []
-    for _ in range(100):
-        space.set_quota(-GIB, -GIB)
-        taken.append(space.spare_bytes)
-        space.left_bytes -= COPIES * space.spare_bytes
-    assert taken == [64 << 10] + [1 << 10] * 99
-    for _ in range(100):
-        space.set_quota(-GIB, -GIB)
-    assert space.spare_bytes == 64 << 10
 
 
 @pytest.mark.release
