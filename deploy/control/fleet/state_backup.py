@@ -70,8 +70,8 @@ def read_saved_state(address: str, key: str) -> SavedState:
     try:
         return msgspec.msgpack.decode(zlib.decompress(target.read(items[-1].name)), type=SavedState)
     except BackupError as error:
-        error.next_step = "Name the secret key for restore_public_key, or a fleet.key from after the last rotation."
-        raise
+        advice = "--key needs the secret key for restore_public_key, or a fleet.key from after the last rotation"
+        raise BackupError(f"{error}; {advice}") from error
 
 
 def residency_refusal(settings: ServiceSettings, hosts: Iterable[Host], group: list[Cluster]) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import tempfile
 import time
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,7 @@ from deploy.server.backup.target import DirectoryTarget
 from frontend.wire.auth.access_keys import AccessKey
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet, boreal, until
 from tests.deploy.control.service.aws import Service, denying
+from tests.deploy.server.keys.places import key_file, mounted_disk
 
 pytestmark = pytest.mark.timeout(1800)
 ROLE = "arn:aws:iam::000000000000:role/backup"
@@ -53,12 +55,12 @@ def restore(service: Service, point: Described, **metadata: str) -> Described:
         time.sleep(0.5)
     assert found["Status"] == "COMPLETED", found
     assert job in [each["RestoreJobId"] for each in client.list_restore_jobs()["RestoreJobs"]]
-    return dict(service.client().get_cluster(identifier=found["CreatedResourceArn"].rpartition("/")[2]))
+    return dict(service.client(region_name=EAST).get_cluster(identifier=found["CreatedResourceArn"].rpartition("/")[2]))
 
 
 def delete(service: Service, cluster: Described) -> Described:
     """Delete a cluster, and return its last backup."""
-    dsql = service.client()
+    dsql = service.client(region_name=EAST)
     service.call("DeleteNamedCluster", name=cluster["identifier"], force="true")
     until(lambda: cluster["arn"] not in str(dsql.list_clusters()["clusters"]))
     found = backup_client(service).list_recovery_points_by_resource(ResourceArn=cluster["arn"])["RecoveryPoints"]
@@ -138,6 +140,20 @@ def test_backups_obey_accounts_policies_and_erasure(tmp_path: Path) -> None:
             client.delete_recovery_point(**each)
         target = DirectoryTarget(tmp_path / "target")
         until(lambda: not (target.items("points") or target.items(cluster["identifier"])))
+
+
+@pytest.mark.release
+def test_an_isolated_account_restores_an_encrypted_cluster(tmp_path: Path) -> None:
+    key, mark = key_file(tmp_path / "customer"), "v4Hs8NcQ1yLe"
+    with tempfile.TemporaryDirectory() as directory, mounted_disk(Path(directory), size="1500M") as disk:
+        Path(directory).chmod(0o711)
+        settings = {"backup_target": disk.path / "target", "kms_keys_allowed": key, "isolate_accounts": "true"}
+        with Service(disk.path, **settings) as service:
+            cluster = service.client().create_cluster(kmsEncryptionKey=key)
+            run(service, cluster, f"CREATE TABLE t AS SELECT '{mark}'")
+            copy = restore(service, delete(service, cluster))
+            assert (run(service, copy, "TABLE t"), copy["encryptionDetails"]["kmsKeyArn"]) == ([(mark,)], key)
+            assert not disk.readable([mark])
 
 
 @pytest.mark.release
