@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Sized
 from typing import Protocol
 
 from frontend.evaluation.context import Context
-from frontend.session.state.block_state import Event
+from frontend.session.state.block_state import Event, State
 from frontend.sql.ddl.draft import CatalogDraft, DraftMark
 from frontend.transaction.cross_region_locks import CrossRegionLocks
 from frontend.transaction.guarded_store import GuardedStore
@@ -51,6 +51,7 @@ class Block(Protocol):
     """The current transaction and its catalog. `TransactionBlock` documents the members."""
 
     session: Owner
+    state: State
     transaction: Transaction | None
     snapshot_catalog: Catalog
     cross_region_locks: CrossRegionLocks | None
