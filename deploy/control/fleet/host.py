@@ -267,7 +267,11 @@ class FleetHost:
     def _announce_failures(self) -> None:
         nodes, damaged = self._nodes, self._maintenance.damaged
         self._links.announce(
-            failing=nodes.failing(damaged), damaged=nodes.damaged(damaged), locked=nodes.locked(), unfit=nodes.unfit()
+            failing=nodes.failing(damaged),
+            damaged=nodes.placements_of(damaged),
+            crashing=nodes.placements_of(self._supervisor.crashing - damaged),
+            locked=nodes.locked(),
+            unfit=nodes.unfit(),
         )
 
     async def _publish_now(self, _: bool) -> list[str]:
@@ -308,6 +312,8 @@ class FleetHost:
                 f"the files of {len(kept)} removed member(s) cannot be compared with their clusters, such as "
                 f"{kept[0]}; delete them unless hosts have run from old disk images"
             )
+        if crashing := self._supervisor.crashing:
+            keys.append(f"{len(crashing)} node(s) keep crashing while they serve clients, such as {min(crashing)}")
         if self._state_backup.error:
             keys.append(f"the backup of the fleet's state has failed: {self._state_backup.error}")
         return self._maintenance.warnings + keys + restoration.warnings(self._store) + self.metering.warnings()
@@ -332,7 +338,7 @@ class FleetHost:
         for identifier, since in self._nodes.held.items():
             if since > max(self._started_at + WAKING_SECONDS, time.monotonic() - WAKING_SECONDS):
                 continue  # on a busy host, some cluster is always waking
-            if identifier in self._supervisor.locked:
+            if identifier in self._supervisor.locked or identifier in self._supervisor.crashing:
                 continue
             if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:
                 return False
@@ -381,12 +387,12 @@ class FleetHost:
     def _problems(self, *, names_clusters: bool = False) -> list[str]:
         """Return the problems that follow from the state and the presences."""
         state, links, problems = self._state, self._links, []
-        # Any tenant can revoke its key, which must not keep the fleet from being upgraded.
-        locked = {key for presence in links.present.values() for key in presence.locked}
+        # Any tenant can revoke its key or exceed its memory, which must not keep the fleet from being upgraded.
+        excused = {key for presence in links.present.values() for key in presence.locked | presence.crashing}
         for name, presence in links.present.items():
             if presence.is_outdated:
                 problems.append(f"host {name} takes no clients, because it cannot store changes; its log says why")
-            if failing := sorted(presence.failing - locked):
+            if failing := sorted(presence.failing - excused):
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
@@ -397,7 +403,7 @@ class FleetHost:
         degraded, moving, outdated = [], [], []
         releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
         for key, placement in state.placements.items():
-            if key != SYSTEM and (key in locked or not state.clusters[key].takes_clients):
+            if key != SYSTEM and (key in excused or not state.clusters[key].takes_clients):
                 continue
             planned = plan(placement, capacity) if placement.standby_slots else placement
             if sum(links.can_run(node.host, placement) for node in placement.voters) < len(placement.slots):

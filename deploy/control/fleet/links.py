@@ -52,6 +52,7 @@ class Presence(msgspec.Struct, frozen=True):
         failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
         unfit: (placement, number) of the failing members whose files the other members reject for good.
         damaged: Those of `failing` whose files are known to be wrong, so that waiting does not help.
+        crashing: Those of `failing` that start well, and crash only while they serve clients.
         saved_version: That of the state in its backup target, or None unless it writes that, and with success.
         digest: That of its copy of the state at `version`, or 0 if unknown.
         locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
@@ -78,6 +79,7 @@ class Presence(msgspec.Struct, frozen=True):
     reserve_bytes: int = FREE_BYTES_MIN
     damaged: frozenset[str] = frozenset()
     saved_version: int | None = None
+    crashing: frozenset[str] = frozenset()
 
     @property
     def has_space(self) -> bool:

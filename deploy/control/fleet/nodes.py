@@ -120,8 +120,8 @@ class LocalNodes:
         members = [each for each in records if each.membership is not None and each.membership.is_member]
         return frozenset(self._unapplied.union(each.placement for each in members))
 
-    def damaged(self, identifiers: set[str]) -> frozenset[str]:
-        """Return `Presence.damaged`, given the same identifiers."""
+    def placements_of(self, identifiers: set[str]) -> frozenset[str]:
+        """Return the placements of the members among these nodes."""
         records = filter(None, map(self._store.get, identifiers))
         return frozenset(each.placement for each in records if each.membership and each.membership.is_member)
 

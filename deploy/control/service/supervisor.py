@@ -89,6 +89,7 @@ _FULL_RETRY_SECONDS = 0.02
 @dataclass(eq=False)
 class _Process(Child):
     owner: str = ""
+    has_had_clients: bool = False
     sleep_at: float | None = None
     private_bytes: int = STARTING_BYTES
     demand: Demand = "active"
@@ -170,6 +171,7 @@ class Supervisor:
 
     Attributes:
         failing: The identifiers of the nodes that have failed repeatedly, and have not run well since.
+        crashing: Those of `failing` whose last process ended while it served clients, so SQL may be the cause.
         unfit: Those of `failing` that are never started again, because the other members reject their files.
         applied_by: Returns `ReplicaSettings.applied_by` for a node that starts.
         locked: The identifiers of the nodes that have not started since their KMS key was inaccessible.
@@ -206,7 +208,7 @@ class Supervisor:
         self._is_closed = False
         members = [each.identifier for each in store.all() if each.membership is not None]
         self.unfit = {each for each in members if is_unfit(store.directory(each))}
-        self.failing = set(self.unfit)
+        self.failing, self.crashing = set(self.unfit), set[str]()
         self.applied_by: Callable[[Cluster], AppliedBy] = lambda record: ()
         self.locked: set[str] = set()
         self._last_number = 0
@@ -273,6 +275,7 @@ class Supervisor:
         process = self._clusters[identifier].process if identifier in self._clusters else None
         if process is None or not process.takes_clients or self._is_suspended(identifier):
             return False
+        process.has_had_clients = True
         return process.channel.offer(message, client)
 
     def _is_suspended(self, identifier: str) -> bool:
@@ -321,6 +324,7 @@ class Supervisor:
                     if self._is_suspended(identifier):
                         raise _suspended()
                     if process.channel.offer(message, client):
+                        process.has_had_clients = True
                         break
                     if time.monotonic() > deadline:
                         raise _cannot_connect("the cluster does not respond", "Try again later.")
@@ -364,6 +368,7 @@ class Supervisor:
             await self._stop(self._clusters[identifier], moves_sessions=moves_sessions)
         self.activity.forget(identifier)
         self.failing.discard(identifier)
+        self.crashing.discard(identifier)
         self.unfit.discard(identifier)
         self.locked.discard(identifier)
         if self._stopped_at.get(identifier, math.inf) < math.inf:
@@ -625,6 +630,7 @@ class Supervisor:
                     cluster.answer(None)
             if process.is_healthy:
                 self.failing.discard(cluster.identifier)
+                self.crashing.discard(cluster.identifier)
             self._changed()
         else:
             del self._processes[process.number]
@@ -634,7 +640,7 @@ class Supervisor:
         if process.is_healthy:
             cluster.failures = 0
         if process.due_at is None:
-            self._failed(cluster, "its process ended unexpectedly")
+            self._failed(cluster, "its process ended unexpectedly", has_had_clients=process.has_had_clients)
             if is_unfit(self._store.directory(cluster.identifier)):
                 self.unfit.add(cluster.identifier)
                 self.failing.add(cluster.identifier)
@@ -680,11 +686,12 @@ class Supervisor:
             process.moves.add(task := self._loop.create_task(connect()))
             task.add_done_callback(process.moves.discard)
 
-    def _failed(self, cluster: _Cluster, reason: str) -> None:
+    def _failed(self, cluster: _Cluster, reason: str, *, has_had_clients: bool = False) -> None:
         pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
         cluster.failures += 1
         if cluster.failures > FAILURES_HIDDEN:
             self.failing.add(cluster.identifier)
+            (self.crashing.add if has_had_clients else self.crashing.discard)(cluster.identifier)
         cluster.not_before = time.monotonic() + pause
         facts = {"cluster": cluster.identifier}
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})

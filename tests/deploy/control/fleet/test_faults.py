@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import os
 import random
 import shutil
+import signal
 import socket
 import threading
 import time
@@ -16,10 +18,27 @@ import psycopg
 import pytest
 
 from deploy.control.service.wake_file import read_wake_time
+from deploy.server.admin.api import ControlError, read_control_file
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, Service, refused
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+
+
+def test_a_node_that_its_clients_crash_is_no_problem_of_its_host(tmp_path: Path) -> None:
+    with Fleet(tmp_path, *[EAST] * 3) as fleet:
+        cluster = fleet.client().create_cluster()
+        data = fleet.data(0) / "clusters" / cluster["identifier"] / "data"
+        while True:
+            with (
+                contextlib.suppress(psycopg.OperationalError, ControlError, ProcessLookupError),
+                fleet.connect(0, cluster),
+            ):
+                os.kill(read_control_file(data).pid, signal.SIGKILL)  # as the kernel does at the memory limit
+            status = fleet.status()
+            if any("keep crashing" in text for host in status.hosts for text in host.warnings):
+                break
+        assert not [each for each in status.problems if cluster["identifier"] in each]
 
 
 def test_a_cluster_wakes_without_any_one_region(tmp_path: Path) -> None:
