@@ -93,9 +93,10 @@ class WebhookSenders:
 
     def due_seconds(self) -> float:
         """Return the time until a webhook next has work: 0 if one has work now, and infinity if all are caught up."""
-        working = self._working
+        working, start_seconds = self._working, 0.0 if self._services.may_deliver else RETRY_SECONDS_MAX
         return min(
-            (working[key][0].due_seconds() if key in working else 0.0 for key in self._active()), default=math.inf
+            (working[key][0].due_seconds() if key in working else start_seconds for key in self._active()),
+            default=math.inf,
         )
 
     async def run(self) -> None:
@@ -116,7 +117,8 @@ class WebhookSenders:
 
     def _reconcile(self) -> None:
         """Start a sender for each active webhook that lacks one, and cancel all other senders."""
-        wanted = self._active() if self._is_in_charge() and not self._services.sessions.draining else {}
+        may_deliver = self._services.may_deliver and not self._services.sessions.draining
+        wanted = self._active() if may_deliver and self._is_in_charge() else {}
         for key in self._working.keys() - wanted.keys():
             self._working.pop(key)[1].cancel()
         for key, slot in wanted.items():

@@ -142,6 +142,7 @@ class Services:
                 self.slots, backend.stream.log, bytes_max=options.slot_bytes_max, retention_us=options.retention_us
             )
         self.notifications = Notifications(view)
+        self.may_deliver = True  # False holds back webhooks and streams
         self.export_trace: Callable[[Startup, StatementTrace], None] | None = None  # None: no session is traced
         self.statement_statistics = StatementStatistics()
         self.usage = Usage(

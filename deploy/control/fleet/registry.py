@@ -17,6 +17,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.placement import Capacity, choose, new_placement, with_node
 from deploy.control.fleet.state import Changes, Placement, Slot
 from deploy.control.service import model
+from deploy.control.service.api import AwsService
 from deploy.control.service.clusters import Cluster, ClusterStore, new_identifier
 from deploy.control.service.model import ApiError, invalid, over_quota
 from deploy.control.service.monitor import Monitor
@@ -75,10 +76,7 @@ class Registry:
         """Carry out a request for the caller's region. Raise ApiError if it is refused or there is no quorum."""
 
         async def run() -> Response:
-            # The key was looked up in this host's file, which may not have the revocations of its copy yet.
-            names = [caller.key.id, *([caller.key.session.role_key_id] if caller.key.session else [])]
-            if any(self._state.keys.get(name, caller.key).revoked_at is not None for name in names):
-                raise ApiError("UnrecognizedClientException", "The security token included in the request is invalid.")
+            self._require_valid(caller)
             return await self._operations.call(request, caller)
 
         if type(request).__name__ in model.POLLED_OPERATIONS:
@@ -95,6 +93,20 @@ class Registry:
             raise ApiError("InternalServerException", f"{error}; try again with the same clientToken") from error
         await self._control.spread()
         return response
+
+    def guard(self, service: AwsService) -> AwsService:
+        """Return a service whose permission checks refuse a revoked key as early as `call` does."""
+
+        async def call(request: model.Shape, caller: Caller) -> Response:
+            return await service.call(request, caller._replace(precondition=lambda: self._require_valid(caller)))
+
+        return service._replace(call=call)
+
+    def _require_valid(self, caller: Caller) -> None:
+        # The key was looked up in this host's file, which may not have the revocations of its copy yet.
+        names = [caller.key.id, *([caller.key.session.role_key_id] if caller.key.session else [])]
+        if any(self._state.keys.get(name, caller.key).revoked_at is not None for name in names):
+            raise ApiError("UnrecognizedClientException", "The security token included in the request is invalid.")
 
     async def override(self, identifier: str, change: Callable[[Cluster], Cluster]) -> Cluster:
         """Carry out `Operations.override` in a transaction. Raise ApiError or Unavailable."""

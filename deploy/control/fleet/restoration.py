@@ -11,9 +11,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from fnmatch import fnmatchcase
+from itertools import filterfalse
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -42,9 +45,14 @@ THREADS_MAX = 16
 CONNECT_SECONDS_MAX = 2.0
 
 
-def install_keys(settings: ServiceSettings, saved: SavedState, key: str) -> None:
+def install_keys(settings: ServiceSettings, saved: SavedState, key: str, say: Callable[[str], None]) -> None:
     """Write the keys with which this host reads the clusters' backups, for the owner of its directory."""
-    files = {Path(path): content for path, content in saved.key_files.items() if not os.path.lexists(path)}
+    files = {}
+    for name in filterfalse(os.path.lexists, saved.key_files):
+        if _is_key_path(settings, name):
+            files[Path(name)] = saved.key_files[name]
+        else:
+            say(f"WARNING: skipped the KMS key {name!r}; to write it, add it to kms_keys_allowed and use --keys-only")
     if settings.backup_encrypt_to:
         files[settings.restore_key_file] = key.encode()
     owner = settings.directory.stat()
@@ -54,6 +62,16 @@ def install_keys(settings: ServiceSettings, saved: SavedState, key: str) -> None
         replace_file(file, content)
         for path in (*created, file) if os.geteuid() == 0 else ():
             os.lchown(path, owner.st_uid, owner.st_gid)
+
+
+def _is_key_path(settings: ServiceSettings, path: str) -> bool:
+    """Check whether this host's own settings name a file or its directory. The target must not direct root's writes."""
+    patterns = [
+        each for each in (settings.kms_key, *settings.kms_keys_allowed) if re.match(r"file:/[^*?[]+(/|$)", each)
+    ]
+    return ".." not in Path(path).parts and any(
+        fnmatchcase(f"file:{path}", each.replace("{account}", "[0-9]" * 12)) for each in patterns
+    )
 
 
 async def restore(settings: ServiceSettings, address: str, saved: SavedState, say: Callable[[str], None]) -> None:

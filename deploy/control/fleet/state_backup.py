@@ -58,19 +58,28 @@ def _backup_key(fleet_key: bytes) -> Ed25519PrivateKey:
 
 
 def read_saved_state(address: str, key: str) -> SavedState:
-    """Read the latest state in a target with the text of `fleet.key` or of a secret key. Raises BackupError."""
+    """Read the latest state in a target with the text of `fleet.key` or of a secret key. Raises BackupError.
+
+    `fleet.key` also authenticates the state, because the public key that is derived from it is never stored.
+    """
     texts = [key]
     with contextlib.suppress(ValueError):  # it is not a fleet.key
-        keys = map(_backup_key, FleetKeys.parse(key).all)
+        parsed = FleetKeys.parse(key)
+        keys = map(_backup_key, parsed.all[parsed.all.index(parsed.current) :])  # retired disks have the earlier ones
         texts = [each.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode() for each in keys]
     identities = [each for text in texts for each in parse_identities(text, "the file in --key")]
     target = EncryptingTarget(open_target(address), (), identities)
     if not (items := target.items(FOLDER)):
         raise BackupError(f"{address} has no {FOLDER}: name the backup_target of the lost fleet")
+    if not items[-1].name.endswith(SUFFIX):
+        raise BackupError(f"{address}/{items[-1].name} is not encrypted, so no fleet has written it")
     try:
         return msgspec.msgpack.decode(zlib.decompress(target.read(items[-1].name)), type=SavedState)
     except BackupError as error:
-        error.next_step = "Name the secret key for restore_public_key, or a fleet.key from after the last rotation."
+        error.next_step = (
+            "Name the secret key for restore_public_key, or the latest fleet.key. To trust a state from before a "
+            "rotation, name a file with only the earlier line of fleet.key."
+        )
         raise
 
 

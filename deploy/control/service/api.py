@@ -165,8 +165,9 @@ class _Handler:
         entry = Entry.now(f"{service.name}.amazonaws.com", name, region, request.remote or "", agent)
         entry.read_only, entry.request_parameters = request.method == "GET", {"path": _bounded(request.path)}
         status, headers = 200, {"x-amzn-RequestId": entry.request_id, "Cache-Control": "no-store"}
+        owners = set[str]()
         try:
-            response = await self._call(service, name, request, entry)
+            response = await self._call(service, name, request, entry, owners)
             entry.response_elements = None if entry.read_only else without_secrets(response)
         except Exception as caught:
             error = _as_api_error(caught, entry)
@@ -175,7 +176,7 @@ class _Handler:
             entry.error_message = _bounded(str(error))
             status, response = error.status, {"message": entry.error_message, **error.members}
         if name not in POLLED_OPERATIONS or entry.error_code or self._is_first_of_minute(entry):
-            await self._audit.write(entry)
+            await self._audit.write(entry, *entry.copies_for(owners))
         body, content_type = _encode(service, entry, response)
         return web.Response(status=status, body=body, headers=headers, content_type=content_type)
 
@@ -186,7 +187,9 @@ class _Handler:
         self._polls.add(msgspec.json.encode((entry.user_identity, entry.source_address, entry.request_parameters)))
         return len(self._polls) > count
 
-    async def _call(self, service: AwsService, name: str, request: web.Request, entry: Entry) -> Response:
+    async def _call(
+        self, service: AwsService, name: str, request: web.Request, entry: Entry, owners: set[str]
+    ) -> Response:
         """Carry out a call, and add its caller and its parameters to the audit entry as they become known."""
         if self._settings.api_uses_tls and not request.secure:
             raise ApiError("AccessDeniedException", "TLS is required: use an endpoint URL that starts with https://")
@@ -220,7 +223,7 @@ class _Handler:
             async with self._turn:  # one call starts per iteration, or hundreds of large policies would stall routing
                 await asyncio.sleep(0)
             return await service.call(
-                decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships)
+                decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships, owners=owners)
             )
 
 

@@ -73,6 +73,11 @@ class Entry(msgspec.Struct, rename="camel", omit_defaults=True):
         """Attribute the entry to a key and its account."""
         self.user_identity, self.recipient_account_id = Identity(key.id, key.principal, key.account), key.account
 
+    def copies_for(self, accounts: set[str]) -> list[Entry]:
+        """Return a copy for each of these accounts other than the recipient."""
+        others = accounts - {self.recipient_account_id}
+        return [msgspec.structs.replace(self, recipient_account_id=each) for each in others]
+
     @property
     def is_change(self) -> bool:
         """Check whether the call has changed something."""
@@ -85,7 +90,10 @@ class Entry(msgspec.Struct, rename="camel", omit_defaults=True):
             return "action"
         if self.event_name.startswith(("DbConnect", "AssumeRole")):  # callers outside the account can cause refusals
             return "refused login" if self.error_code else "login"
-        return "change" if self.is_change else "other"
+        kind = "change" if self.is_change else "other"
+        if self.user_identity is not None and (caller := self.user_identity.account_id) != self.recipient_account_id:
+            return "refused foreign call" if self.error_code else f"{kind} by {caller}"
+        return kind
 
 
 def record_action(

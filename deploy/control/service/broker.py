@@ -27,6 +27,7 @@ from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
 from deploy.control.service.isolation import Isolation
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import keep_awake
+from deploy.server.backup.encryption import SUFFIX, EncryptingTarget, read_identities
 from deploy.server.backup.target import Item, Target, open_target
 from deploy.server.confinement import CALL_SECONDS_MAX, SOCKET_NAME, USER_IDS, Reply, Request
 from deploy.server.keys import kms
@@ -63,6 +64,7 @@ class _Broker(socketserver.ThreadingUnixStreamServer):
     def __init__(self, path: str, settings: ServiceSettings, store: ClusterStore, isolation: Isolation) -> None:
         super().__init__(path, socketserver.BaseRequestHandler)
         self.region = settings.region
+        self.restore_key_file = settings.restore_key_file
         self.store = store
         self.isolation = isolation
         self.keys = AccessKeys(settings.access_keys_file)
@@ -149,10 +151,16 @@ class _Call:
         self._held.enter_context(keep_awake(self._directory / DATA_NAME))
 
     def put_object(self, token: str, name: _ObjectName) -> None:
+        if self._broker.isolation.restore_recipients.get(token):  # `get_object` would then decrypt any object for it
+            raise PermissionError("a restore may not write to the backup target")
         self._target(token).put(name, self._file())
 
     def get_object(self, token: str, name: _ObjectName) -> None:
-        self._target(token).get(name, self._file())
+        if name.endswith(SUFFIX) and (recipient := self._broker.isolation.restore_recipients.get(token)):
+            identities = read_identities(self._broker.restore_key_file)
+            EncryptingTarget(self._target(token), [recipient], identities).reencrypt(name, self._file())
+        else:
+            self._target(token).get(name, self._file())
 
     def list_objects(self, token: str, folder: _ObjectName) -> list[Item]:
         return self._target(token).items(folder)

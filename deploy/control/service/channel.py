@@ -43,12 +43,14 @@ class Limits(msgspec.Struct, frozen=True):
     Attributes:
         size_bytes: The logical size that its tables may have.
         room_bytes, spare_bytes: The further disk space for new rows, and for anything, such as deletions and sorts.
+        may_deliver: Its webhooks and streams may send.
     """
 
     size_bytes: int = UNLIMITED
     room_bytes: int = UNLIMITED
     spare_bytes: int = UNLIMITED
     connections: int = UNLIMITED
+    may_deliver: bool = True
 
 
 class Metered(msgspec.Struct, frozen=True):

@@ -1,7 +1,7 @@
 """The file `fleet.key`, which has one line for each key that the fleet has had, oldest first.
 
 A key encrypts the access keys in the control state, and determines the clients' CA and the owners' passwords. It admits
-no host. A rotation appends a line and removes none, so the latest file opens every backup of the control state.
+no host. A rotation appends a line and removes none, so the latest file has the key of every saved state.
 """
 
 from __future__ import annotations

@@ -53,6 +53,7 @@ class Isolation:
 
     Attributes:
         backup_targets: The address that each running backup may use, by its token.
+        restore_recipients: By token, the public key of each process that needs objects which `restore.key` opens.
 
     Raises:
         ConfigError: The process lacks the privileges.
@@ -60,6 +61,7 @@ class Isolation:
 
     def __init__(self, settings: ServiceSettings, owners: Mapping[Path, str]) -> None:
         self.backup_targets: dict[str, str] = {}
+        self.restore_recipients: dict[str, str] = {}
         self._settings = settings
         self._users: dict[str, int] = {}
         _require_privileges(settings.directory)
@@ -161,7 +163,7 @@ def public_environment() -> dict[str, str]:
 
 @contextlib.asynccontextmanager
 async def command_environment(
-    isolation: Isolation | None, directory: Path, owner: str, backup_target: str = ""
+    isolation: Isolation | None, directory: Path, owner: str, backup_target: str = "", recipient: str = ""
 ) -> AsyncIterator[dict[str, str]]:
     """Yield the environment of a program that opens a cluster's data after `enter_from_environment`."""
     path = {"PYTHONPATH": os.pathsep.join(filter(None, [str(_ROOT), os.environ.get("PYTHONPATH")]))}
@@ -170,12 +172,13 @@ async def command_environment(
         return
     confinement, token = isolation.confine(directory, owner), secrets.token_hex()
     if backup_target:
-        isolation.backup_targets[token] = backup_target
+        isolation.backup_targets[token], isolation.restore_recipients[token] = backup_target, recipient
         confinement = msgspec.structs.replace(confinement, backup_token=token)
     try:
         yield public_environment() | path | {VARIABLE: msgspec.json.encode(confinement).decode()}
     finally:
         isolation.backup_targets.pop(token, None)
+        isolation.restore_recipients.pop(token, None)
         await release(confinement)
 
 

@@ -27,6 +27,7 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.stream_host import StreamHost
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.admin.api import ControlError, RetentionOrder, send_admin_request
+from deploy.server.backup.encryption import new_key
 from frontend.errors import SqlError
 from journal.errors import BorealError
 
@@ -155,6 +156,11 @@ class Lifecycle:
         config, address = self._store.node_config(cluster), cluster.backup.address if cluster.backup else ""
         if source is None and not address:
             return None
+        isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
+        secret_key = recipient = ""
+        if cluster.is_returning and self._restore_key_file.exists():
+            # That key opens the backups of all accounts, so the broker encrypts the objects again for this process.
+            secret_key, recipient = (self._restore_key_file.read_text(), "") if isolation is None else new_key()
         order = CopyOrder(
             str(self._store.directory(source.identifier) / DATA_NAME) if source else "",
             source.timestamp_us if source else None,
@@ -163,15 +169,14 @@ class Lifecycle:
             config.segments.journal_segment_bytes,
             config.encryption.kms_key,
             address,
-            self._restore_key_file.read_text() if cluster.is_returning and self._restore_key_file.exists() else "",
+            secret_key,
         )
-        isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
         if isolation is not None:
             os.chown(order.scratch_directory, isolation.user_id(cluster.owner), -1)
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.
         async with (
             self._supervisor.awake(source.identifier) if source else contextlib.nullcontext(),
-            command_environment(isolation, directory, cluster.owner, address) as environment,
+            command_environment(isolation, directory, cluster.owner, address, recipient) as environment,
         ):
             process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "deploy.control.service.copy_process"),

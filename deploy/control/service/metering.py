@@ -203,7 +203,7 @@ class Metering:
             others = sum(use.connection_count for _, use in self._uses(record.account)) - self._connection_count(record)
             found.append(Limits(connections=quotas.connections - max(others, 0)))
         if record.is_suspended:  # its index builds may still run
-            found.append(Limits(room_bytes=0))
+            found.append(Limits(room_bytes=0, may_deliver=False))
         return Limits(*map(min, zip(*map(msgspec.structs.astuple, found), strict=True)))
 
     def _awake(self, account: str) -> set[str]:

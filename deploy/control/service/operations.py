@@ -40,7 +40,7 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import STREAMS_MAX, Stream, StreamState
 from deploy.server.keys.directory import check_access
 from deploy.server.keys.kms import EncryptionError
-from frontend.wire.auth.access_keys import AccessKey
+from frontend.wire.auth.access_keys import AccessKey, account_of
 from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, parse_policy
 
 RECEIPTS_MAX = 16
@@ -61,6 +61,7 @@ class Caller(NamedTuple):
 
     Attributes:
         precondition: Runs with each permission check, and so within the call's transaction. It raises to end the call.
+        owners: Collects the accounts of the resources in those checks, for the audit log.
     """
 
     key: AccessKey
@@ -68,6 +69,7 @@ class Caller(NamedTuple):
     region: str = ""
     memberships: Memberships = NO_MEMBERSHIPS
     precondition: Callable[[], None] | None = None
+    owners: set[str] | None = None
 
     def may(self, action: str, arn: str, policy: str = "") -> bool:
         """Check whether the caller may perform `dsql:ACTION` on a resource that has this policy document."""
@@ -78,6 +80,8 @@ class Caller(NamedTuple):
         """Raise AccessDeniedException unless the caller may perform the action."""
         if self.precondition is not None:
             self.precondition()
+        if self.owners is not None:
+            self.owners.add(account_of(arn))
         if not self.may(action, arn, policy):
             raise ApiError(
                 "AccessDeniedException",
@@ -175,9 +179,9 @@ class Operations:
             new, response = self._on_cluster[type(request)](request, old, caller)
             if new is not old and old.status == "DELETING":
                 raise _conflict(old, "is being deleted")
+            if new is not old and receipt is not None:  # also for equal values, or a retry could undo a later change
+                new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
             if new != old:
-                if receipt is not None:
-                    new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
                 await self.save(old, new)
             return response
 
@@ -306,6 +310,8 @@ class Operations:
         caller.require("CreateClusterFromSource", self._arn(source), source.policy)
         if source.policy:  # the copy has the data without the policy, which would be a way around a Deny
             caller.require("DeleteClusterPolicy", self._arn(source), source.policy)
+        if source.is_suspended:
+            raise _conflict(source, "is suspended and cannot be a source")
 
     def _with_source(self, cluster: Cluster, point: model.PointInTimeSource, caller: Caller, now: float) -> Cluster:
         source = self._find(point.source_cluster_identifier, "CreateClusterFromSource", caller)
@@ -314,8 +320,6 @@ class Operations:
         self.require_copying(source, caller)
         if source.status != "ACTIVE":
             raise _conflict(source, f"is {source.status} and cannot be a source")
-        if source.is_suspended:
-            raise _conflict(source, "is suspended and cannot be a source")
         if point.target is not None:
             _require_recoverable(source, point.target.timestamp_us / 1e6, now)
         origin = Source(source.identifier, point.target.timestamp_us if point.target else None)
@@ -365,6 +369,7 @@ class Operations:
             cluster = replace(cluster, deletion_protection=request.deletion_protection_enabled)
         if request.recovery_period_in_days is not None:
             caller.require(_RECOVERY_ACTION, self._arn(cluster), cluster.policy)
+            cluster = replace(cluster)  # so that the call gets a receipt
         if request.recovery_period_in_days is not None and request.recovery_period_in_days != cluster.recovery_days:
             # A longer period does not bring back the events that the shorter one has let go.
             earliest = cluster.earliest_recoverable(time.time())

@@ -47,6 +47,8 @@ class QuotaAgent:
             spare_bytes = min(limits.spare_bytes, disk.free_bytes - disk.reserve_bytes // 2)
             room_bytes = min(COPIES * (limits.size_bytes - size_bytes), limits.room_bytes)
             node.replica.space.set_quota(room_bytes, max(spare_bytes, SPARE_BYTES_MIN))
+        if services is not None:
+            services.may_deliver = limits.may_deliver
         if services is not None and (overflow := services.options.overflow) is not None:
             overflow.quota_free_bytes_min = disk.free_bytes - limits.spare_bytes
         if node.listener is not None and (own := self._wire_limits) is not None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import io
 import os
 import re
+import shutil
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -36,17 +37,23 @@ def _age() -> Any:
     return pyrage
 
 
+def new_key() -> tuple[str, str]:
+    """Return a new secret key and its public key."""
+    identity = _age().x25519.Identity.generate()
+    return str(identity), str(identity.to_public())
+
+
 def make_key(file: Path) -> str:
     """Write a new secret key to `file` with mode 0600 and return the public key.
 
     Raises:
         OSError: The file already exists or cannot be written.
     """
-    identity = _age().x25519.Identity.generate()
+    secret, public = new_key()
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "w") as written:
-        written.write(f"# public key: {identity.to_public()}\n{identity}\n")
-    return str(identity.to_public())
+        written.write(f"# public key: {public}\n{secret}\n")
+    return public
 
 
 def is_public_key(key: str) -> bool:
@@ -164,9 +171,9 @@ class EncryptingTarget:
 
         Each has an object of its own, so members that start a backup together cannot overwrite each other's.
         """
-        identity = _age().x25519.Identity.generate()
-        self.put(f"{KEYS}/{identity.to_public()}.json", [kms.wrap(uri, str(identity).encode())])
-        return str(identity.to_public())
+        secret, public = new_key()
+        self.put(f"{KEYS}/{public}.json", [kms.wrap(uri, secret.encode())])
+        return public
 
     def kms_keys(self) -> tuple[str, ...]:
         """Return the URIs of the KMS keys that wrap the stored keys, without asking the KMS."""
@@ -225,6 +232,16 @@ class EncryptingTarget:
         if name.endswith(SUFFIX) and not self._identities:
             raise BackupError(f"{self}/{name} is encrypted: its secret key is needed (--key FILE)")
         self._target.get(name, file)
+
+    def reencrypt(self, name: str, file: Path) -> None:
+        """Download an encrypted object like `download`, and encrypt it to `recipients` if a secret key opens it."""
+        with anonymous_file() as saved:
+            self.download(name, saved)
+            try:
+                with self.content(name, saved) as stream, file.open("wb") as written:
+                    self._encrypt(name, iter(lambda: stream.read(1 << 16), b""), written)
+            except BackupError:  # the reader may have its KMS key, and otherwise reports that it cannot decrypt it
+                shutil.copyfile(saved, file)
 
     @contextmanager
     def content(self, name: str, file: Path) -> Iterator[BinaryIO]:

@@ -359,6 +359,7 @@ class SqlPart(ABC):
     def run(self) -> None:
         """Start the background work."""
         services, spawn = self.services, self.context.spawn
+        services.may_deliver = not self.context.hosted_as  # until the service says that it is not suspended
         if services.backend.stream is not None:
             spawn(self._send_webhooks(services, services.backend.stream))
         spawn(self._periodic_cleanup(services))

@@ -223,7 +223,7 @@ def restore_host(target: str, key: str, config_file: Path | None, *, keys_only: 
         )
     saved = read_saved_state(target, key)
     prepare_directory(settings)
-    restoration.install_keys(settings, saved, key)
+    restoration.install_keys(settings, saved, key, click.echo)
     if not keys_only:
         _run_stopped(partial(restoration.restore, address=target, saved=saved, say=click.echo), settings)
         click.echo("start this host with `boreal serve`, and run `boreal fleet token` for each other host", err=True)

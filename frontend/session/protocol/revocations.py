@@ -5,12 +5,13 @@ As in PostgreSQL, ALTER ROLE does not end a session that has logged in with a pa
 
 from __future__ import annotations
 
+import math
 import time
 from functools import cache
 from typing import TYPE_CHECKING
 
 from frontend.access.audit import note
-from frontend.wire.auth.admission import credential_revoked
+from frontend.wire.auth.admission import CheckFailed, credential_revoked
 
 if TYPE_CHECKING:
     from frontend.wire.listener import Listener
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 
 UNCHECKED_SECONDS_MAX = 30
 """VALID UNTIL takes effect without any change."""
+FAILING_SECONDS_MAX = 10
+"""How long sessions continue while the access keys or the policy cannot be read."""
 
 
 class Revocations:
@@ -28,9 +31,10 @@ class Revocations:
         self._view = view
         self._files: object = None
         self._checked: list[object] = []
+        self._failing_since = math.inf
 
     def have_files_changed(self) -> bool:
-        """Check whether the access keys or the policy have changed since the last `poll`."""
+        """Check whether the access keys or the policy have changed since the last complete `poll`."""
         return self._files != self._files_version()
 
     def _files_version(self) -> object:
@@ -44,9 +48,15 @@ class Revocations:
         if self._checked == [inputs, inputs]:  # The first check may have run while several files were being replaced.
             return
         self._checked = [*self._checked[-1:], inputs]
-        is_refused = cache(admission.session_checker())
+        refusal_of = cache(admission.session_checker())
         for connection in list(self._listener.connections):
             startup = connection.startup
-            if is_refused(startup.iam) if startup.iam else startup.authentication == "token" and startup.is_revoked():
+            if isinstance(refusal := startup.iam and refusal_of(startup.iam), CheckFailed):
+                self._failing_since = min(self._failing_since, time.monotonic())
+                if time.monotonic() < self._failing_since + FAILING_SECONDS_MAX:
+                    self._files, self._checked = None, []
+                    return
+            if refusal or (startup.authentication == "token" and startup.is_revoked()):
                 note("session revoked", role=startup.user, process=startup.process_id, principal=startup.principal)
                 connection.terminate(credential_revoked())
+        self._failing_since = math.inf

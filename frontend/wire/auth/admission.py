@@ -164,14 +164,18 @@ class AccessDenied(SqlError):
         self.principal = principal
 
 
+class CheckFailed(AccessDenied):
+    """An IAM login was refused because the access keys or the policy could not be read."""
+
+
 class IamVerifier(Protocol):
     """The method `iam`. Its implementation, `iam.IamLogin`, is imported only by nodes that use it."""
 
     def verify(self, caller: Caller, text: str, roles: Roles) -> Credential:
         """Check that a token lets the client log in. Raise AccessDenied if it does not."""
 
-    def is_revoked(self, caller: Caller, token: SignedToken, roles: Roles) -> bool:
-        """Check whether a token that has logged in would now be refused for any reason but expiry."""
+    def token_refusal(self, caller: Caller, token: SignedToken, roles: Roles) -> AccessDenied | None:
+        """Return the error if a token that has logged in would now be refused for any reason but expiry."""
 
     def files_version(self) -> object:
         """Return a value that changes with the access keys and the policies."""
@@ -402,22 +406,22 @@ class Authenticator:
         verifier = credential.verifier if self.roles.managed_verifier(caller.user) else None
         return IamSession(caller, credential.token, _digest(verifier) if verifier else b"")
 
-    def session_checker(self) -> Callable[[IamSession], bool]:
-        """Return a function that checks whether a session must end. It misses later revocations of keys."""
+    def session_checker(self) -> Callable[[IamSession], AccessDenied | None]:
+        """Return a function that says why a session must end, if it must. It misses later revocations of keys."""
         own = self.access.iam and self.access.iam.with_cached_keys()
 
-        def is_refused(session: IamSession) -> bool:
-            if own is None:  # a reload has removed the method
-                return True
+        def refusal(session: IamSession) -> AccessDenied | None:
+            if own is None:
+                return AccessDenied("a reload has removed the method")
             caller, token, digest = session
             iam = own if caller.endpoint is None else own.at(caller.endpoint)
             if token is not None:
-                return iam.is_revoked(caller, token, self.roles)
-            if iam.password_refusal(caller) is not None:
-                return True
-            return digest not in ([*map(_digest, parse_verifiers(self.roles.managed_verifier(caller.user)))] or [b""])
+                return iam.token_refusal(caller, token, self.roles)
+            if digest not in ([*map(_digest, parse_verifiers(self.roles.managed_verifier(caller.user)))] or [b""]):
+                return AccessDenied("the password has been replaced")
+            return iam.password_refusal(caller)
 
-        return is_refused
+        return refusal
 
     def _require_token(self, caller: Caller, secret: str) -> Callable[[], bool]:
         from frontend.wire.auth.tokens import (

@@ -14,13 +14,13 @@ import copy
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 
 import msgspec
 
 from frontend.wire.auth.access_keys import AccessKey, AccessKeyError, AccessKeys
-from frontend.wire.auth.admission import OWNER_ROLE, AccessDenied, Credential, Roles
+from frontend.wire.auth.admission import OWNER_ROLE, AccessDenied, CheckFailed, Credential, Roles
 from frontend.wire.auth.hba import Caller
 from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, read_policy
 from frontend.wire.auth.sigv4 import InvalidSignature, NotSigned, SignedToken, verify_token
@@ -106,15 +106,15 @@ class IamLogin:
         except AccessDenied as error:
             logger.info("refused the login of %s as %r: %r", token.key.principal, caller.user, error.reason)
             raise
-        return Credential(partial(self.is_revoked, caller, token, roles), token)
+        return Credential(lambda: self.token_refusal(caller, token, roles) is not None, token)
 
-    def is_revoked(self, caller: Caller, token: SignedToken, roles: Roles) -> bool:
-        """Check whether a token that has logged in would now be refused for any reason but expiry."""
+    def token_refusal(self, caller: Caller, token: SignedToken, roles: Roles) -> AccessDenied | None:
+        """Return the error if a token that has logged in would now be refused for any reason but expiry."""
         try:
             self._authorize(caller, token, roles)
-        except AccessDenied:
-            return True
-        return False
+        except AccessDenied as error:
+            return error
+        return None
 
     def files_version(self) -> object:
         """Return a value that changes with the keys and the policies. The service replaces all policies together."""
@@ -177,4 +177,4 @@ def _version(file: Path) -> object:
 
 def _misconfigured(error: Exception, principal: str | None) -> AccessDenied:
     logger.error("IAM logins are refused: %s", error)
-    return AccessDenied(str(error), principal)
+    return CheckFailed(str(error), principal)

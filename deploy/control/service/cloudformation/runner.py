@@ -262,9 +262,8 @@ class _Step:
         if "client_token" in operation.request.__struct_fields__:
             members = members | {"clientToken": self._token}
         request = convert(members, operation.request, name)
-        caller = Caller(
-            key, stack.address, stack.region, runner.settings.memberships, precondition=self._require_current
-        )
+        owners = set[str]()
+        caller = Caller(key, stack.address, stack.region, runner.settings.memberships, self._require_current, owners)
         entry = Entry.now("dsql.amazonaws.com", name, stack.region, stack.address, "cloudformation.amazonaws.com")
         entry.identify(key)
         entry.request_parameters = without_secrets(request)
@@ -277,5 +276,5 @@ class _Step:
             response = {}
         finally:
             if operation.method != "GET" and (entry.error_code or entry.response_elements is not None):
-                await runner.audit.write(entry)
+                await runner.audit.write(entry, *entry.copies_for(owners))
         return response

@@ -7,23 +7,29 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shutil
+import tempfile
 import time
+import zlib
+from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from msgspec.structs import replace
 
 from deploy.control.fleet import restoration
 from deploy.control.fleet.state import Changes, Host, Placement, Slot, State
-from deploy.control.fleet.state_backup import SavedState, read_saved_state, residency_refusal
+from deploy.control.fleet.state_backup import SavedState, _backup_key, read_saved_state, residency_refusal
 from deploy.control.service.clusters import Cluster
 from deploy.control.service.fleet_keys import FleetKeys
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.tables import Table
-from deploy.server.backup.encryption import make_key
-from deploy.server.backup.target import BackupError
+from deploy.server.backup.encryption import EncryptingTarget, make_key
+from deploy.server.backup.target import BackupError, DirectoryTarget
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.fleet.lost_fleet import Site, lose_and_restore
 from tests.deploy.control.service.kinesis import ROLES, TARGETS, Target, await_status, running_aws
@@ -65,12 +71,20 @@ def test_a_lost_fleet_is_restored(tmp_path: Path) -> None:
         lose_and_restore(site, 2)
 
 
+@pytest.fixture
+def public_path() -> Iterator[Path]:
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        yield Path(directory)
+
+
 @pytest.mark.release
-def test_streams_return_from_backups_that_only_the_operator_can_read(tmp_path: Path) -> None:
-    target, saved = tmp_path / "target", tmp_path / "saved.key"
+@pytest.mark.parametrize("isolates", [False, True][: 1 if os.geteuid() else 2])
+def test_streams_return_from_backups_that_only_the_operator_can_read(public_path: Path, isolates: bool) -> None:
+    target, saved = public_path / "target", public_path / "saved.key"
     settings = {"backup_target": str(target), "backup_seconds": 20, "backup_encrypt_to": [make_key(saved)]}
-    settings |= {"stream_targets_allowed": [TARGETS], "stream_roles_allowed": [ROLES]}
-    with running_aws(), Fleet(tmp_path, EAST, EAST, EAST, idle_seconds=2, **settings) as fleet:
+    settings |= {"stream_targets_allowed": [TARGETS], "stream_roles_allowed": [ROLES], "isolate_accounts": isolates}
+    with running_aws(), Fleet(public_path, EAST, EAST, EAST, idle_seconds=2, **settings) as fleet:
         fleet.run(0, cluster := fleet.client().create_cluster(), "CREATE TABLE t (id int PRIMARY KEY)")
         stream = (kinesis := Target(cluster)).attach(fleet.client())
         written_at = time.time()
@@ -89,7 +103,7 @@ def test_streams_return_from_backups_that_only_the_operator_can_read(tmp_path: P
         await_status(fleet.client(), stream, "ACTIVE")
         fleet.run(0, cluster, "INSERT INTO t VALUES (7)")
         kinesis.await_rows(7)
-        until(lambda: not any(tmp_path.glob("*/service/restore.key")))
+        until(lambda: not any(public_path.glob("*/service/restore.key")))
 
 
 @pytest.mark.release
@@ -174,3 +188,28 @@ def test_backups_stay_in_their_region_set() -> None:
     assert "may be in eu-west-1" in residency_refusal(settings, [east, ireland], group)
     assert not residency_refusal(replace(settings, backup_region=OHIO), [east, ireland], group)
     assert "is in eu-west-1" in residency_refusal(replace(settings, backup_region="eu-west-1"), [east], group)
+
+
+def test_a_retired_disk_cannot_forge_the_state(tmp_path: Path) -> None:
+    keys, saved = FleetKeys.parse(f"{'aa' * 32} trusted\n{'bb' * 32} current"), SavedState(0, "", {}, "", {}, [])
+
+    def read(name: str, writer: bytes, key: str) -> SavedState:
+        public = _backup_key(writer).public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
+        content = zlib.compress(msgspec.msgpack.encode(saved))
+        EncryptingTarget(DirectoryTarget(tmp_path), [public]).put(f"fleet/state/{name}", [content])
+        return read_saved_state(str(tmp_path), key)
+
+    assert read("1.age", keys.current, keys.text()) == read("2.age", keys.all[0], keys.text().splitlines()[0]) == saved
+    for name, message in (("3.age", "cannot decrypt"), ("4", "not encrypted")):
+        with pytest.raises(BackupError, match=message):
+            read(name, keys.all[0], keys.text())
+
+
+def test_a_saved_state_writes_only_the_key_files_that_the_host_names(tmp_path: Path) -> None:
+    allowed = ("*", "file:*", "file:/*", f"file:{tmp_path}/keys/{{account}}/*")
+    settings = ServiceSettings(data_directory=str(tmp_path), kms_key=f"file:{tmp_path}/own", kms_keys_allowed=allowed)
+    good, bad = {"own", "keys/111111111111/a"}, {"cron.d/job", "keys/other/a", "keys/111111111111/../../job"}
+    saved, lines = SavedState(0, "", {}, "", {f"{tmp_path}/{name}": b"key" for name in good | bad}, []), list[str]()
+    restoration.install_keys(settings, saved, "", lines.append)
+    assert {str(each.relative_to(tmp_path)) for each in tmp_path.rglob("*") if each.is_file()} == good
+    assert len(lines) == len(bad)

@@ -18,10 +18,15 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.host_keys import HostKey
 from deploy.control.fleet.nodes import LocalNodes
+from deploy.control.fleet.registry import Registry
 from deploy.control.fleet.state import Host, Node, Placement, Slot, State
 from deploy.control.fleet.tasks import Tasks
+from deploy.control.service.api import AwsService
 from deploy.control.service.clusters import Cluster, ClusterStore
+from deploy.control.service.model import ApiError
+from deploy.control.service.operations import Caller
 from deploy.control.service.settings import ServiceSettings
+from frontend.wire.auth.access_keys import AccessKey
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import refused
 from tests.deploy.control.service.test_revoked_sessions import wait_for_revocation
@@ -147,3 +152,17 @@ def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path, c
 
     with contextlib.closing(State(tmp_path, settings.read_fleet_key())) as state:
         asyncio.run(run(state))
+
+
+@pytest.mark.parametrize("is_temporary", [False, True])
+def test_other_services_refuse_a_key_whose_revocation_arrives_during_the_call(is_temporary: bool) -> None:
+    key, control = AccessKey("KEY", "secret", "arn:aws:iam::1:role/a", ("*",), 0), Mock(**{"state.keys": {}})
+
+    async def call(_: object, caller: Caller) -> dict[str, object]:
+        control.state.keys[key.id] = replace(key, revoked_at=1)
+        caller.require("DeleteCluster", "arn:aws:dsql:region:1:cluster/a")
+        return {}
+
+    service = Registry(Mock(), control, Mock(), Mock(), Mock(), Mock()).guard(AwsService("backup", {}, call))
+    with pytest.raises(ApiError, match="security token"):
+        asyncio.run(service.call(None, Caller(key.new_session("web", 900) if is_temporary else key, "::1")))

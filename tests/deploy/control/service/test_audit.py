@@ -60,3 +60,12 @@ def test_entries_reach_a_host_through_another_once(tmp_path_factory: pytest.Temp
     third.merge(second.after(third.positions()))
     third.merge(late)
     assert (bodies(third, "a"), third.after(second.positions())) == ([b"{2}", b"{1}"], [])
+
+
+def test_the_calls_of_another_account_push_out_only_its_own(tmp_path: Path) -> None:
+    log = AuditLog(tmp_path, 500 * SHARE)
+    for account in "abccc":
+        entry = Entry.now("dsql", "UpdateCluster")
+        entry.user_identity, entry.recipient_account_id = Identity("", "", account), account
+        log.save([entry, *entry.copies_for({"a"})])
+    assert [json.loads(each)["userIdentity"]["accountId"] for each in bodies(log.store, "a")] == list("cba")

@@ -194,3 +194,31 @@ def test_a_role_is_assumed_used_and_revoked(service: Service) -> None:
     assert events(clients(service, 5)[2]) == []
     shown = (service.directory / "audit.log").read_text() + str(role)
     assert not any(each in shown for each in (token, stored.secret, second.secret, given[1]["SessionToken"]))
+
+
+def test_a_cluster_s_account_sees_the_calls_of_others(service: Service) -> None:
+    (_, dsql, trail), (stacks, foreign, foreign_trail) = clients(service, 6), clients(service, 7)
+    allow = {"Effect": "Allow", "Principal": "*", "Action": ["dsql:GetCluster", "dsql:UpdateCluster"], "Resource": "*"}
+    name = dsql.create_cluster(policy=json.dumps({"Statement": allow}))["identifier"]
+    foreign.get_cluster(identifier=name)
+    foreign.update_cluster(identifier=name, deletionProtectionEnabled=False)
+    refused("AccessDeniedException", "", foreign.delete_cluster, identifier=name)
+    copy = cluster(Source={"PointInTime": {"SourceClusterIdentifier": name}})
+    stacks.create_stack(StackName="s", TemplateBody=template(A=copy))
+    ended(stacks, "s", "ROLLBACK_COMPLETE")
+    for each in (trail, foreign_trail):
+        found = [one for one in events(each, EventSource="dsql.amazonaws.com") if "7" * 12 in one["CloudTrailEvent"]]
+        assert [one["EventName"] for one in found] == [
+            f"{verb}Cluster" for verb in ("Create", "Delete", "Update", "Get")
+        ]
+
+
+@pytest.mark.parametrize(
+    ("member", "values"), [("deletionProtectionEnabled", (False, True)), ("recoveryPeriodInDays", (1, 9))]
+)
+def test_the_retry_of_a_call_without_effect_undoes_nothing(service: Service, member: str, values: Any) -> None:
+    dsql, (first, later) = service.client(), values
+    name = dsql.create_cluster(**{member: first})["identifier"]
+    for token, value in (("first", first), ("later", later), ("first", first)):
+        dsql.update_cluster(identifier=name, clientToken=token, **{member: value})
+    assert ((found := dsql.get_cluster(identifier=name)) | found["recoveryDetails"])[member] == later

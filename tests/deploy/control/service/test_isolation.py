@@ -25,6 +25,8 @@ from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.fork_server import Child
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import SOCKET_NAME
+from deploy.server.backup.encryption import EncryptingTarget, make_key, new_key, parse_identities
+from deploy.server.backup.target import open_target
 from deploy.server.config import ConfigError
 from frontend.offload.channel import PICKLE, Channel
 from tests.deploy.control.service.aws import Service
@@ -72,6 +74,20 @@ def test_the_broker_does_not_open_a_file_of_the_kernel(tmp_path: Path) -> None:
         broker._Call(service, Mock(), [plain.fileno()], Mock()).get_object("token", "name")
         with pytest.raises(PermissionError, match="not a regular file"):
             broker._Call(service, Mock(), [special.fileno()], Mock()).get_object("token", "name")
+
+
+def test_a_confined_restore_needs_only_keys_of_its_own(tmp_path: Path) -> None:
+    (own, recipient), (wrapped, for_kms), content = new_key(), new_key(), os.urandom(300_000)
+    service = Mock(open_target=open_target, restore_key_file=tmp_path / "restore.key")
+    service.isolation = Mock(backup_targets={"token": str(tmp_path)}, restore_recipients={"token": recipient})
+    service.isolation.user_id.return_value, target = os.geteuid(), open_target(str(tmp_path))
+    for public, secret in ((make_key(service.restore_key_file), own), (for_kms, wrapped)):
+        EncryptingTarget(target, [public]).put("saved.age", [content])
+        with (tmp_path / "copy.age").open("wb") as file:
+            (call := broker._Call(service, Mock(), [file.fileno()], Mock())).get_object("token", "saved.age")
+            with pytest.raises(PermissionError, match="may not write"):
+                call.put_object("token", "foreign.age")
+        assert EncryptingTarget(target, (), parse_identities(secret, "")).read("copy.age") == content
 
 
 @pytest.mark.release

@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import json
 import shutil
+import time
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from deploy.server.admin.api import keep_awake
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, Service, refused
 from tests.deploy.control.service.kinesis import (
@@ -28,10 +31,12 @@ from tests.deploy.control.service.kinesis import (
     running_aws,
     stream_request,
 )
+from tests.deploy.control.service.test_accounts import command
 from tests.deploy.control.service.test_api import policy
 from tests.deploy.control.service.test_aws_services import cluster as cluster_resource
 from tests.deploy.control.service.test_aws_services import ended, template
 from tests.deploy.control.service.test_copies import source, wait
+from tests.frontend.http.webhook_receiver import Receiver
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.usefixtures("aws")]
 
@@ -309,3 +314,21 @@ def test_a_stack_tags_replaces_and_deletes_a_stream(service: Service) -> None:
     assert [len(dsql.list_streams(clusterIdentifier=made[name])["streams"]) for name in "AB"] == [0, 1]
     stacks.delete_stack(StackName="s")
     assert ended(stacks, arn, "DELETE_COMPLETE") == {}
+
+
+@pytest.mark.release
+def test_a_suspended_cluster_sends_nothing_and_loses_nothing(tmp_path: Path, aws: Aws) -> None:
+    with Service(tmp_path, webhook_destinations_allowed="127.0.0.1", **ALLOWED) as service, closing(Receiver()) as hook:
+        target = Target(cluster := service.client().create_cluster())
+        target.attach(service.client())
+        aws.failure, hook.status = "KMSAccessDeniedException", 503
+        for statement in (TABLE, f"SELECT sys.create_webhook('w', '{hook.url}', 't')", "INSERT INTO t VALUES (1)"):
+            run(service, cluster, statement)
+        command(service, f"fleet suspend {cluster['identifier']}")
+        with keep_awake(service.directory / "clusters" / cluster["identifier"] / "data"):  # as a backup does
+            aws.failure, hook.status = "", 200
+            time.sleep(5)
+            assert (target.records(), hook.bodies) == ([], [])
+            command(service, f"fleet resume {cluster['identifier']}")
+            target.await_rows(1)
+            until(lambda: hook.bodies)

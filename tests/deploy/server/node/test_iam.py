@@ -39,7 +39,11 @@ from click.testing import CliRunner
 from deploy.server.certificates import ensure_local_tls
 from deploy.server.config import Config
 from deploy.tools.cli.main import main
+from frontend.session.protocol import revocations
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
+from frontend.wire.auth.admission import Authenticator, IamSession
+from frontend.wire.auth.hba import Caller
+from frontend.wire.auth.iam import IamLogin
 from frontend.wire.auth.sigv4 import create_token
 from loadtest.target import foreign_environment, free_port
 from tests.server import Server
@@ -270,6 +274,25 @@ def test_revocation_ends_the_sessions_of_a_gateway(tmp_path: Path) -> None:
         command("access-key", "revoke", key.id, "--data", node.data)
         with pytest.raises(psycopg.errors.InvalidAuthorizationSpecification):
             session.execute("SELECT pg_sleep(1000)")
+
+
+@pytest.mark.parametrize("name", ["keys", "policy"])
+def test_only_a_lasting_read_error_ends_sessions(tmp_path: Path, name: str) -> None:
+    (tmp_path / "policy").touch()
+    iam = IamLogin(AccessKeys(tmp_path / "keys"), tmp_path / "policy", MONA, "us-east-1", ENDPOINT)
+    admission = mock.Mock(**{"access.iam": iam, "roles.tokens_revoked_until.return_value": 0})
+    admission.session_checker = lambda: Authenticator.session_checker(admission)
+    caller = Caller("admin", "postgres", "127.0.0.1", True)
+    token = iam.verify(caller, sign(iam.keys.create("mona")), admission.roles).token
+    session = mock.Mock(**{"startup.iam": IamSession(caller, token, b"")})
+    watcher = revocations.Revocations(mock.Mock(admission=admission, connections=[session]), mock.Mock())
+    valid = (tmp_path / name).read_text()
+    for seconds, text in ((0, "?"), (9, valid), (12, "?"), (13, None), (14, None), (23, None)):
+        if text is not None:
+            (tmp_path / name).write_text(text)
+        with mock.patch.object(revocations, "time", **{"monotonic.return_value": seconds}):
+            watcher.poll()
+        assert session.terminate.called == (seconds == 23)
 
 
 def test_a_session_shows_its_principal_and_ends_with_its_mapping(server: Server) -> None:
