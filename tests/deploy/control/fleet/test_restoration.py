@@ -74,7 +74,9 @@ def test_a_lost_fleet_is_restored(tmp_path: Path) -> None:
 @pytest.fixture
 def public_path() -> Iterator[Path]:
     with tempfile.TemporaryDirectory() as directory:
-        Path(directory).chmod(0o755)
+        for name in ("", "0", "1", "2"):
+            Path(directory, name).mkdir(exist_ok=True)
+            Path(directory, name).chmod(0o755)
         yield Path(directory)
 
 
