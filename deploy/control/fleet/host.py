@@ -42,7 +42,7 @@ from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.fleet.usage_exchange import exchange_usage
 from deploy.control.service.administration import Override
-from deploy.control.service.api import Calls
+from deploy.control.service.api import AwsService, Calls
 from deploy.control.service.audit import Copies, record_action
 from deploy.control.service.audit_store import AuditStore
 from deploy.control.service.backups import BackupScope
@@ -52,6 +52,7 @@ from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metering import Metering
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
+from deploy.control.service.operations import Records
 from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
@@ -152,7 +153,8 @@ class FleetHost:
         self.monitor: Monitor = monitor
         self._registry = Registry(settings, control, links, store, loads, monitor)
         self.calls: Calls = self._registry
-        self.records = self._registry
+        self.records: Records = self._registry
+        self.guard: Callable[[AwsService], AwsService] = self._registry.guard
         self.audit_copies: Copies = AuditCopies(AuditStore(settings.directory, settings.audit_bytes_max), links, tasks)
         self._state_backup = StateBackup(settings, control, links, tasks, self._is_steward, self._registry.save)
         self.backup_scope: BackupScope = self._state_backup

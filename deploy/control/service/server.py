@@ -78,6 +78,7 @@ class Fleet(Adopter, Protocol):
     calls: Calls
     tables: Tables
     records: Records
+    guard: Callable[[AwsService], AwsService]
     audit_copies: Copies
     backup_scope: BackupScope
     metering: Metering
@@ -214,7 +215,7 @@ async def _serve(
             settings, store, supervisor, monitor, metering, lambda: router.certificates.expiry_times
         )
         scope = fleet.backup_scope if fleet else SingleScope(store, lifecycle, tables)
-        services = [fleet.records.guard(each) if fleet else each for each in _aws_services(stacks, scope, metering)]
+        services = [fleet.guard(each) if fleet else each for each in _aws_services(stacks, scope, metering)]
         api = await closing.enter_async_context(
             serve_api(
                 settings, calls, destinations, api_sockets, router.certificates.local, metrics.routes, services, audit

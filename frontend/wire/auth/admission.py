@@ -167,6 +167,8 @@ class AccessDenied(SqlError):
 class CheckFailed(AccessDenied):
     """An IAM login was refused because the access keys or the policy could not be read."""
 
+    sqlstate = "08006"
+
 
 class IamVerifier(Protocol):
     """The method `iam`. Its implementation, `iam.IamLogin`, is imported only by nodes that use it."""
