@@ -76,11 +76,11 @@ def read_saved_state(address: str, key: str) -> SavedState:
     try:
         return msgspec.msgpack.decode(zlib.decompress(target.read(items[-1].name)), type=SavedState)
     except BackupError as error:
-        error.next_step = (
-            "Name the secret key for restore_public_key, or the latest fleet.key. To trust a state from before a "
-            "rotation, name a file with only the earlier line of fleet.key."
+        advice = (
+            "--key needs the secret key for restore_public_key, or the latest fleet.key; to trust a state from before "
+            "a rotation, give only the earlier line of fleet.key"
         )
-        raise
+        raise BackupError(f"{error}; {advice}") from error
 
 
 def residency_refusal(settings: ServiceSettings, hosts: Iterable[Host], group: list[Cluster]) -> str:
