@@ -49,6 +49,8 @@ class QuotaAgent:
             room_bytes = min(COPIES * (limits.size_bytes - size_bytes), limits.room_bytes)
             allowance = min(max(node.replica.space.spare_bytes, 0) + SPARE_REFILL_BYTES, SPARE_BYTES_MIN)
             node.replica.space.set_quota(room_bytes, max(spare_bytes, allowance))
+        if services is not None:
+            services.may_deliver = limits.may_deliver
         if services is not None and (overflow := services.options.overflow) is not None:
             overflow.quota_free_bytes_min = disk.free_bytes - limits.spare_bytes
         if node.listener is not None and (own := self._wire_limits) is not None:
