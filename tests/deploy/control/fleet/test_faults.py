@@ -18,7 +18,6 @@ import psycopg
 import pytest
 
 from deploy.control.service.wake_file import read_wake_time
-from deploy.server.admin.api import ControlError, read_control_file
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, Service, refused
 
@@ -31,10 +30,10 @@ def test_a_node_that_its_clients_crash_is_no_problem_of_its_host(tmp_path: Path)
         data = fleet.data(0) / "clusters" / cluster["identifier"] / "data"
         while True:
             with (
-                contextlib.suppress(psycopg.OperationalError, ControlError, ProcessLookupError),
+                contextlib.suppress(psycopg.OperationalError, ProcessLookupError),
                 fleet.connect(0, cluster),
             ):
-                os.kill(read_control_file(data).pid, signal.SIGKILL)  # as the kernel does at the memory limit
+                os.kill(int((data / "lock").read_text()), signal.SIGKILL)  # as the kernel does at the memory limit
             status = fleet.status()
             if any("keep crashing" in text for host in status.hosts for text in host.warnings):
                 break
