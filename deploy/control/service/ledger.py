@@ -65,6 +65,7 @@ class Ledger:
         self._tables = tables
         self._path = settings.directory / FILE_NAME
         self._name, self._batches = secrets.token_hex(8), list[Batch]()
+        self._saving = asyncio.Lock()
         self._open: Batch | None = None
         try:
             if self._path.exists():
@@ -111,7 +112,8 @@ class Ledger:
         """Write the batches to the file if they have changed. After a failure, the next call tries again."""
         if (content := msgspec.msgpack.encode((self._name, self._batches))) != self._saved:
             try:
-                await asyncio.to_thread(replace_file, self._path, content)
+                async with self._saving:
+                    await asyncio.to_thread(replace_file, self._path, content)
                 self._saved = content
             except OSError as error:
                 logger.warning("could not save the usage: %s", error)
@@ -139,6 +141,7 @@ class Ledger:
                 if seconds * POSTED_BYTES_PER_SECOND >= size_bytes and not self.has_silent_hosts():
                     break
             size_bytes = await self.post()
+            await self.save()
 
     async def close(self) -> None:
         """Save the batches after the nodes have stopped. Post them if the host is empty, because it may not return."""

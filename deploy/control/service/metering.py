@@ -36,7 +36,6 @@ from journal.raft.free_space import UNLIMITED
 logger = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 1.0
-IDLE_SECONDS = 60.0
 FILES_MAX = 200_000
 """How many files of one node are measured."""
 DISK_COPIES = 4
@@ -113,8 +112,8 @@ class Metering:
             except OSError as error:
                 logger.warning("could not measure the use of the disk: %s", error)
             await asyncio.gather(self.ledger.save(), asyncio.sleep(INTERVAL_SECONDS))
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._is_wanted.wait(), 0 if self._own else IDLE_SECONDS)
+            if not self._own:
+                await self._is_wanted.wait()
 
     async def _step(self) -> None:
         accounts, supervisor = self._accounts, self._supervisor

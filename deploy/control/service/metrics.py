@@ -46,7 +46,7 @@ SERVICE_GAUGES = {
 
 
 class ServiceMetrics:
-    """The handlers. The caller runs `disk`.
+    """The handlers.
 
     Args:
         certificates: Returns `ServerCertificates.expiry_times`.
@@ -95,6 +95,7 @@ class ServiceMetrics:
     def _of_host(self) -> Iterator[Sample]:
         disk = self.disk
         yield "boreal_ready", {}, not self._monitor.refusal()
+        disk.record_trend()  # only here, so that a service at rest does nothing
         yield "boreal_disk_size_bytes", {}, disk.total_bytes
         yield "boreal_disk_free_bytes", {}, disk.free_bytes
         yield "boreal_disk_room_bytes", {}, max(disk.room_bytes, 0)

@@ -222,7 +222,7 @@ async def _serve(
             )
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
-        tasks += [spawn(maintenance.run(scope)), spawn(metrics.disk.run()), spawn(stacks.run())]
+        tasks += [spawn(maintenance.run(scope)), spawn(stacks.run())]
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")

@@ -141,6 +141,14 @@ class DiskSpace:
         used_bytes = self._samples[0][1] - self._samples[-1][1] if self._samples else 0
         return max(self.room_bytes, 0) * self.trend_seconds / used_bytes if used_bytes > 0 else None
 
+    def record_trend(self) -> None:
+        """Add the result of the last `measure` to the trend, unless that has a recent one."""
+        now, samples = time.monotonic(), self._samples
+        if not samples or now - samples[-1][0] >= SAMPLE_SECONDS:
+            samples.append((now, self.room_bytes))
+        while now - samples[0][0] > TREND_SECONDS:
+            samples.popleft()
+
     async def run(self) -> None:
         """Record the trend and maintain the ballast file until canceled."""
         data_bytes = self.data_bytes()
@@ -149,9 +157,7 @@ class DiskSpace:
             # A compaction follows the writes that fill the disk, and RocksDB does not survive a failed one.
             was_bytes, data_bytes = data_bytes, self.data_bytes()
             is_quiet = data_bytes - was_bytes < FILE_BYTES_MIN and not self.is_rewriting()
-            now, samples = time.monotonic(), self._samples
-            if not samples or now - samples[-1][0] >= SAMPLE_SECONDS:
-                samples.append((now, self.room_bytes))
+            self.record_trend()
             most_bytes = min(self.reserve_bytes // 2, BALLAST_BYTES_MAX)
             # A full disk may have room for only a part. The space that deleting the file has freed must stay free.
             spare_bytes = self.free_bytes - (self.reserve_bytes // 2 if is_quiet else 2 * self.reserve_bytes)
