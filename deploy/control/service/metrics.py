@@ -95,6 +95,7 @@ class ServiceMetrics:
     def _of_host(self) -> Iterator[Sample]:
         disk = self.disk
         yield "boreal_ready", {}, not self._monitor.refusal()
+        disk.measure()
         disk.record_trend()  # only here, so that a service at rest does nothing
         yield "boreal_disk_size_bytes", {}, disk.total_bytes
         yield "boreal_disk_free_bytes", {}, disk.free_bytes
