@@ -7,9 +7,12 @@ from contextlib import closing
 from pathlib import Path
 
 from deploy.control.fleet.state import State
+from deploy.control.service.fleet_keys import FleetKeys
 from deploy.control.service.tables import Changes, LocalTables, Table
 
 COUNTS = Table("count", int)
+KEY = bytes(32)
+KEYS = FleetKeys((KEY,), KEY, KEY, (KEY,))
 
 
 def test_concurrent_changes_are_serialized_and_durable(tmp_path: Path) -> None:
@@ -27,9 +30,9 @@ def test_concurrent_changes_are_serialized_and_durable(tmp_path: Path) -> None:
 
 
 def test_the_control_state_keeps_any_table(tmp_path: Path) -> None:
-    with closing(State(tmp_path, bytes(32))) as state:
+    with closing(State(tmp_path, KEYS)) as state:
         asyncio.run(state.apply(state.encode(1, {("count", "a/b"): 1, ("count", "c"): 2})))
-    with closing(State(tmp_path, bytes(32))) as state:
+    with closing(State(tmp_path, KEYS)) as state:
         assert state.read(COUNTS) == {"a/b": 1, "c": 2}
         asyncio.run(state.apply(state.encode(2, {("count", "a/b"): 3, ("count", "c"): None})))
         assert state.read(COUNTS) == {"a/b": 3}
