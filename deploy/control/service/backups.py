@@ -251,7 +251,8 @@ class Backups:
         if last.content.rpartition(" ")[0] != self._address(folder):
             last = Outcome(last.at, last.error)
         known = self.latest.setdefault(
-            key, Backup(last.at, bool(last.error), last.began_at or record.created_at or now)
+            key,
+            Backup(last.at, bool(last.error), last.began_at or max(record.created_at, record.recoverable_since) or now),
         )
         is_forced |= known.has_failed or not last.began_at or erased_us > last.erased_us
         if not is_forced and abs(now - max(known.at, known.current_at)) < self._settings.backup_seconds:
