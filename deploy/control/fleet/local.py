@@ -29,7 +29,7 @@ from deploy.control.fleet.commands import TOKEN, ask
 from deploy.control.fleet.host import FleetHost
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
 from deploy.control.fleet.registry import MEMBERS
-from deploy.control.fleet.state import Admission
+from deploy.control.fleet.state import Admission, Host
 from deploy.control.fleet.trust import Admissions
 from deploy.control.service.fork_server import preload
 from deploy.control.service.local_hosts import FAULTS_NAME, is_serving
@@ -207,6 +207,8 @@ def run_local_fleet(
                 asyncio.run(found(first))
             for each in others:
                 prepare_directory(each)
+                if first.restore_key_file.exists():
+                    replace_file(each.restore_key_file, first.restore_key_file.read_bytes())
             replace_file(first.directory / _LAYOUT, msgspec.json.encode([_place(host) for host in hosts]))
             faults = FleetFaults(hosts)
             faults.reset()
@@ -344,6 +346,23 @@ def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) 
         )
         hosts.append(host)
     return hosts
+
+
+def restore_layout(settings: ServiceSettings, lost: Sequence[Host]) -> tuple[ServiceSettings, str]:
+    """Keep the PostgreSQL ports of a lost local fleet. Return its first host, and the options of `boreal serve`.
+
+    Raise ConfigError if the hosts were not those of a local fleet.
+    """
+    if any((host.address, host.zone[:-1]) != (ADDRESS, host.region) for host in lost):
+        raise ConfigError("fleet_host is not set: name a file with --config that sets it to this host's address")
+    lost = sorted(lost, key=lambda host: (host.pg_port in _PORTS, host.zone))
+    regions = list(dict.fromkeys(host.region for host in lost))
+    zone_count = len({host.zone[-1] for host in lost})
+    (settings.directory / LAUNCHER_NAME).mkdir(exist_ok=True)
+    places = [{"availability_zone": host.zone, "pg_port": host.pg_port} for host in lost]
+    replace_file(settings.directory / _LAYOUT, msgspec.json.encode(places))
+    options = f"--regions {','.join(regions)} --zones {zone_count} --pg-port {lost[0].pg_port}"
+    return _layout(settings, regions, zone_count)[0], options
 
 
 def _place(host: ServiceSettings) -> dict[str, object]:

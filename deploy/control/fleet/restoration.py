@@ -31,6 +31,7 @@ from deploy.control.service.audit import record_action
 from deploy.control.service.clusters import SYSTEM, BackupSource, Cluster, ClusterStore, Failure
 from deploy.control.service.fleet_keys import FleetKeys
 from deploy.control.service.lifecycle import COPIES_MAX
+from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint, sources_of
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import StreamState
@@ -136,6 +137,7 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
     """Return the records of a placement and its clusters in the restored fleet, and a line for the operator."""
     key, first = placement.key, state.clusters[placement.key]
     group, label = [first, *(state.clusters[each] for each in first.peers)], f"cluster {key} of account {first.account}"
+    label += f" ({first.tags[NAME_TAG]})" if NAME_TAG in first.tags else ""
     if first.status == "DELETING":
         changes: Changes = {("cluster", each.identifier): None for each in group}
         return changes | {("placement", key): None}, f"{label}: stays deleted"

@@ -52,6 +52,13 @@ class SavedState(msgspec.Struct, frozen=True):
     key_files: dict[str, bytes]
     rows: list[Row]
 
+    @property
+    def hosts(self) -> list[Host]:
+        """Return the hosts that the fleet had."""
+        return [
+            msgspec.json.decode(row.body, type=Host) for row in self.rows if row.key.startswith("host/") and row.body
+        ]
+
 
 def _backup_key(fleet_key: bytes) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(derive_secret(fleet_key, "state backup"))

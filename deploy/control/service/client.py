@@ -45,6 +45,8 @@ _HINTS_BY_PHRASE = {
     "choose from": "Repeat the command with one of these regions.",
     "already exists": "Choose another name, or print its URL with `boreal cluster url NAME`.",
     "cannot be shown": "It is still valid. `boreal cluster url NAME --new-password` replaces it.",
+    "is not authorized": "`boreal auth access-key list` shows the key's actions. If the cluster's policy denies the "
+    "call, the operator can remove that with `boreal fleet unlock`.",
     "has no stream": "`boreal service list-streams` shows the streams of a cluster.",
     "has no policy": "`boreal service put-cluster-policy` gives it one.",
     "unsupported policy": InvalidPolicy.next_step,

@@ -212,10 +212,12 @@ def drain(host: str, data: Path | None, cancel: bool) -> None:
 def restore_host(target: str, key: str, config_file: Path | None, *, keys_only: bool) -> None:
     """Carry out `boreal fleet restore` on this host, given the text of the saved key."""
     from deploy.control.fleet import restoration
+    from deploy.control.fleet.local import restore_layout
     from deploy.control.fleet.state_backup import read_saved_state
     from deploy.control.service.server import prepare_directory
+    from deploy.control.service.settings import ServiceSettings
 
-    settings = _settings(config_file)
+    settings = load_settings(ServiceSettings, config_file, os.environ, {})
     if settings.fleet_key_file.exists() and not keys_only:
         raise CommandError(
             f"{settings.fleet_key_file} exists, so this host already belongs to a fleet",
@@ -223,12 +225,16 @@ def restore_host(target: str, key: str, config_file: Path | None, *, keys_only: 
         )
     saved = read_saved_state(target, key)
     prepare_directory(settings)
+    advice = "start this host with `boreal serve`, and run `boreal fleet token` for each other host"
+    if not (settings.fleet_host or keys_only):
+        settings, options = restore_layout(settings, saved.hosts)
+        advice = f"start the fleet with `boreal serve {options}`, and the same configuration"
+    elif saved.key_files or settings.backup_encrypt_to:
+        advice += "\non each other host, first run this command with --keys-only"
     restoration.install_keys(settings, saved, key, click.echo)
     if not keys_only:
         _run_stopped(partial(restoration.restore, address=target, saved=saved, say=click.echo), settings)
-        click.echo("start this host with `boreal serve`, and run `boreal fleet token` for each other host", err=True)
-        if saved.key_files or settings.backup_encrypt_to:
-            click.echo("on each other host, first run this command with --keys-only", err=True)
+        click.echo(advice, err=True)
 
 
 def _running_host(data: Path | None) -> Path:

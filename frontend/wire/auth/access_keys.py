@@ -258,7 +258,7 @@ class AccessKeys:
         """
         with self._changing() as keys:
             if (key := keys.get(key_id) or _temporary(keys, key_id)) is None:
-                raise AccessKeyError(f"there is no access key {key_id} in {self.path}")
+                raise AccessKeyError(f"there is no access key with the ID {key_id} in {self.path}")
             copies = [each for each in keys.values() if (each.principal, each.trust) == (key.principal, key.trust)]
             for each in copies if key.trust and not key.session else [keys.setdefault(key_id, key)]:
                 if each.revoked_at is None:

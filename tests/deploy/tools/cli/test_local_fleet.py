@@ -8,8 +8,10 @@ from __future__ import annotations
 import contextlib
 import json
 import shlex
+import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,10 +19,15 @@ import psycopg
 import pytest
 from click.testing import CliRunner
 
+from deploy.control.fleet.state_backup import read_saved_state
+from deploy.control.service.bills import KINDS
+from deploy.server.backup.encryption import make_key
+from deploy.server.backup.target import BackupError
 from deploy.tools.cli.discovery import fleet_client
 from deploy.tools.cli.main import main
 from loadtest.service import wait_until
 from loadtest.target import foreign_environment
+from tests.deploy.control.fleet.fleets import until
 from tests.deploy.tools.cli.terminal import ROOT, paste
 
 pytestmark = pytest.mark.long
@@ -60,6 +67,45 @@ def states() -> dict[str, str]:
 def write(number: int) -> None:
     """Insert a row, and retry during an election."""
     wait_until(lambda: "INSERT 0" in boreal(f"sql shop 'INSERT INTO t VALUES ({number}) ON CONFLICT DO NOTHING'", None))
+
+
+@pytest.mark.release
+def test_a_local_fleet_is_restored_with_its_url_and_bill(tmp_path: Path) -> None:
+    public = make_key(tmp_path / "saved.key")
+    settings = (
+        f'backup_target = "{tmp_path}/backups"\nbackup_encrypt_to = ["{public}"]\nbackup_seconds = 5\napi_port = 0'
+    )
+    Path("fleet.toml").write_text(settings)
+
+    def replication_dpus() -> float:
+        return float(fleet_client(None).call("GetBill")["accounts"][0]["multi_region_write_dpu"])
+
+    def is_saved() -> bool:
+        with contextlib.suppress(BackupError):  # The object is being replaced.
+            rows = read_saved_state(f"{tmp_path}/backups", Path("saved.key").read_text()).rows
+            months = [json.loads(row.body) for row in rows if row.key.startswith("usage-month/")]
+            [cluster] = fleet_client(None).call("GetOverview")["clusters"]
+            is_billed = any(work[KINDS.index("multi_region_write_dpu")] for _, (work, *_), _ in months)
+            return is_billed and (cluster["backup"] or {}).get("currentAt", 0) > written
+        return False
+
+    with running("serve --regions east,ohio,west --zones 1 --pg-port 0 --config fleet.toml"):
+        fleet_client(None).call("CreateNamedCluster", name="shop", multiRegion=True)
+        url = fleet_client(None).call("GetClusterUrl", name="shop")["url"]
+        boreal("sql shop -c 'CREATE TABLE t AS SELECT generate_series(1, 1000) AS id'")
+        boreal("fleet quota 000000000000 clusters=17")
+        written = time.time()
+        until(is_saved)
+        billed = replication_dpus()
+    shutil.rmtree("boreal-service")
+    restored = paste(f"{BOREAL} fleet restore backups --key saved.key --config fleet.toml", directory=tmp_path)
+    assert "(shop): its last commit" in restored.stdout, restored.stderr
+    with running(restored.stderr.split("`")[1].removeprefix("boreal ") + " --config fleet.toml"):
+        until(lambda: not json.loads(boreal("status --json", None))["problems"])
+        assert fleet_client(None).call("GetClusterUrl", name="shop")["url"] == url
+        assert "1000" in boreal("sql shop -c 'SELECT count(*) FROM t'")
+        assert "2 of 17" in boreal("fleet quota")
+        assert replication_dpus() == billed > 0
 
 
 @pytest.mark.timeout(600)
