@@ -91,7 +91,8 @@ def test_the_sources_insert_no_markup_and_fit_120_columns() -> None:
 
 def test_the_default_prices_are_those_of_the_command() -> None:
     [listed] = re.findall(r"DEFAULT_PRICES = (.*);", (DIRECTORY / "pages/usage.js").read_text())
-    assert json.loads(re.sub(r"(\w+):", r'"\1":', listed)) == msgspec.structs.asdict(Prices())
+    rates = {name: each for name, each in msgspec.structs.asdict(Prices()).items() if not name.startswith("free_")}
+    assert json.loads(re.sub(r"(\w+):", r'"\1":', listed)) == rates  # Only an account's bill has a free tier.
 
 
 def test_the_site_says_how_to_sign_in(server: Server, strict: Server) -> None:

@@ -84,7 +84,7 @@ function Clusters({ account, overview: { clusters, fleet, hasBackups }, show, on
       </div>`;
   }
   function lastBackup({ backup }) {
-    if (!backup?.at) return hasBackups ? "none known" : html`<span title="Set backup_target to turn them on">off</span>`;
+    if (!backup?.at) return hasBackups ? "none known" : html`<span title="Set backup_target for backups">off</span>`;
     const ageMs = Math.max(Math.round(Date.now() / 1000 - backup.at), 1) * 1000;
     return backup.hasFailed ? html`<${State} of="failed" />` : `${duration(ageMs)} ago`;
   }

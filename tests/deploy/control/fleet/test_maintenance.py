@@ -34,7 +34,10 @@ def test_backups_continue_from_another_region(tmp_path: Path, monkeypatch: pytes
             for number, cluster in enumerate(pair):
                 fleet.run(number, cluster, f"CREATE TABLE t{number} AS SELECT 1")
                 directory = fleet.data(number) / "clusters" / cluster["identifier"]
-                until(lambda d=directory: outcome(d, "backup").get("content", "").endswith(f" {read_position(d)}"))
+                # A cluster that is awake has no position.
+                until(
+                    lambda d=directory: outcome(d, "backup").get("content", "").endswith(f" {read_position(d) or -1}")
+                )
                 last, position = outcome(directory, "backup"), read_position(directory)
                 time.sleep(8)
                 assert (outcome(directory, "backup"), last["error"]) == (last, "")  # it is left asleep
