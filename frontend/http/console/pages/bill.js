@@ -70,7 +70,9 @@ export function BillPage({ account }) {
     <select aria-label="Month" value=${month} onChange=${(event) => setMonth(event.target.value)}>
       ${Array.from({ length: MONTHS_SHOWN }, (_, age) => html`<option>${monthBefore(age)}</option>`)}
     </select>
-    <button disabled=${!bill.data} onClick=${() => save(bill.data.accounts, `bill-${month}.csv`)}>Download CSV</button>`;
+    <button disabled=${!bill.data} onClick=${() => save(bill.data.accounts, `bill-${month}.csv`)}>
+      Download CSV
+    </button>`;
   return html`
     <${Page} title="Bill" subtitle="Work and storage in all regions, by calendar month in UTC." tools=${tools}>
       <${Failure} error=${download.error} />
