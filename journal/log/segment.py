@@ -192,7 +192,9 @@ def release_unused_space(disk: Disk, directory: str) -> None:
     for name in names:
         if name.endswith("-spare.tmp"):
             disk.remove(f"{directory}/{name}")
-    file = disk.open(f"{directory}/{max(name for name in names if name.endswith('.log'))}")
+    if not (segments := [name for name in names if name.endswith(".log")]):
+        return
+    file = disk.open(f"{directory}/{max(segments)}")
     try:
         size = file.size()
         for begin, end in reversed(file.written(0, size)):

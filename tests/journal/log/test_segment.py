@@ -7,6 +7,7 @@ simulated disk are read in chunks of every size, cut at every offset, and damage
 from __future__ import annotations
 
 from io import BytesIO
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,7 @@ from journal.log.segment import (
     release_unused_space,
     scan,
 )
+from journal.runtime.host import SystemDisk
 from tests.journal.simulated import SimulatedDisk
 
 PATH = "/log/raft-1.log"
@@ -92,3 +94,9 @@ def test_zeros_in_the_payload_do_not_make_a_damaged_marker_a_torn_write() -> Non
 def test_one_record_is_read_with_or_without_its_length(length: int | None) -> None:
     file = disk_with(records([b"", b"x" * 300, b"y"])).open(PATH)
     assert read_record(file, PATH, SEED, OVERHEAD_BYTES, length).payload == b"x" * 300
+
+
+def test_a_log_without_a_segment_releases_its_spare_file(tmp_path: Path) -> None:
+    (tmp_path / "1-spare.tmp").touch()
+    release_unused_space(SystemDisk(), str(tmp_path))
+    assert not any(tmp_path.iterdir())
