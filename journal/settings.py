@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 WINDOW_US_DEFAULT = 5 * 60 * 1_000_000
 BULK_KEYS_MAX_DEFAULT = 100_000
+KEYS_MAX_DEFAULT = 3_000_000
 
 AppliedBy = tuple[tuple[str, tuple[int, int]], ...]
 
@@ -36,6 +37,8 @@ class ReplicaSettings:
     """Whether this node serves SQL, unless it is a witness."""
     window_us: int = WINDOW_US_DEFAULT
     bulk_keys_max: int = BULK_KEYS_MAX_DEFAULT
+    window_keys_max: int = KEYS_MAX_DEFAULT
+    """How many keys of the conflict window stay in memory. The adjudicator reloads older ones from the event log."""
     entry_bytes_max: int = 1 << 20
     """Maximum size of a batch or fragment. Larger proposals are split into fragments."""
     block_proposals_max: int = 1024

@@ -172,7 +172,7 @@ async def link_files(view: StorageView, path: Path, is_ready: Callable[[], bool]
 def link_now(view: StorageView, path: Path) -> None:
     """Do what `link_files` does for a storage view that has just been flushed. Raises NodeFatal."""
     try:
-        Checkpoint(view.written_database()).create_checkpoint(str(path))
+        Checkpoint(view.written_database().raw).create_checkpoint(str(path))
     except NodeFatal:
         raise
     except Exception as error:  # rocksdict raises plain Exception

@@ -21,7 +21,7 @@ from typing import Any, Protocol, cast
 
 from journal.event import Event
 from storage.encoding.keys import PREFIX_LENGTH
-from storage.encoding.versions import check, inverted
+from storage.encoding.versions import LIMITED, inverted
 from storage.fork_pin import ITERATOR_OWNERS
 from storage.view import StorageView
 from storage.waiting import ReadFailed
@@ -94,14 +94,12 @@ class BeforeImages:
         if view.store.layers or commit_ts <= view.store.archived_us:
             return view.store.get(key, commit_ts - 1)
         if self._iterator is None:
-            self._iterator = view.written_database().iter()
+            self._iterator = view.written_database().iter(read_opt=LIMITED)
         iterator = self._iterator
         iterator.seek(key + inverted(commit_ts - 1))
         found = iterator.key()
         if found is None or found[:-8] != key:
-            if found is None:
-                check(iterator, view.written_database())
-            return None
+            return view.store.get(key, commit_ts - 1) if found is None else None
         value = iterator.value()
         return value or None
 

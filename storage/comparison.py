@@ -13,7 +13,7 @@ from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.messages import ERASED_PREFIXES, ERASURE_KEY
-from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, inverted, stored_between, timestamp_of
+from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, inverted, stored_between, timestamp_of, versions_of
 from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import owned_prefixes
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
@@ -130,11 +130,8 @@ def _newest(view: StorageView, stored: bytes, snapshot: int) -> tuple[bytes, byt
 
     Returns None if there is no such version or it is a tombstone.
     """
-    key = stored[:-8]
-    for found, value in view.written_database().items(from_key=key + inverted(snapshot)):
-        if found[:-8] == key and value:
-            return as_committed(view, found), value
-        return None
+    for found, value in versions_of(view.written_database(), stored[:-8], snapshot):
+        return (as_committed(view, found), value) if value else None
     return None
 
 

@@ -23,13 +23,12 @@ from storage.encoding.versions import SENTINEL, key_of, timestamp_of, write_batc
 from storage.mvcc.catalog_history import owned_prefixes
 from storage.mvcc.garbage import dropped_record
 from storage.view import StorageView
+from storage.view_files import ROOM_BYTES
 
 ERASED_KEY = keys.prefix(0, 14)
 COLLECT_KEYS = 500
 PAUSE_SECONDS = 0.005
 RETRY_SECONDS = 60.0
-ROOM_BYTES = 1 << 30
-"""RocksDB rewrites a few hundred megabytes at a time, and a full disk would stop the node."""
 
 
 def erased_us(view: StorageView) -> int:

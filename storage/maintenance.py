@@ -1,13 +1,15 @@
-"""The background work that every storage view needs: archiving superseded versions, and deleting expired ones."""
+"""The background work that every storage view needs: archiving and deleting old versions, and freeing their space."""
 
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import Awaitable, Callable
 
 from journal.errors import CorruptData
 from journal.runtime.lifecycle import Lifetime
 from storage.view import StorageView
+from storage.view_files import ROOM_BYTES
 
 COLLECT_SECONDS = 5.0
 COLLECT_KEYS = 500
@@ -35,6 +37,7 @@ async def maintain(
         NodeFatal: The storage view is damaged or cannot be written.
     """
     failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    opened_us = view.snapshot
 
     def oldest() -> int:
         return min(oldest_snapshot(), view.snapshot)
@@ -43,8 +46,10 @@ async def maintain(
         if failed.done() or view.is_closed:  # the view may be closed before the task has seen its cancellation
             return
         try:
+            # The journal moves only the rows of the large events that it has published since the start.
+            has_more = view.layers.bound(opened_us + 1) <= opened_us and view.move() > 0
             # A snapshot does not read what its own commit has superseded, so an idle node archives its last commit too.
-            has_more = view.archive(min(wall_us() - ARCHIVE_AFTER_US, oldest() + 1))
+            has_more = has_more or view.archive(min(wall_us() - ARCHIVE_AFTER_US, oldest() + 1))
         except CorruptData as error:
             failed.set_exception(error)
             return
@@ -63,5 +68,20 @@ async def maintain(
             # Recheck the oldest snapshot before each batch: an AS OF read may have started since the previous one.
             while limit > 0 and view.collect(min(limit, oldest() + 1), COLLECT_KEYS):  # noqa: ASYNC110 - a pause between slices
                 await asyncio.sleep(COLLECT_PAUSE_SECONDS)
+            free_space(view)
     finally:
         failed.cancel()
+
+
+def free_space(view: StorageView) -> None:
+    """Start the flush and the compactions that recent deletions call for, as far as the disk has room for them."""
+    files, deleted = view.files, view.layers.deleted
+    view.store.release()  # on a node without writes, its iterators would keep replaced files forever
+    if view.is_closed or not deleted.end_round() or files.is_compacting or view.is_behind:
+        return
+    room_bytes = shutil.disk_usage(view.path).free - 2 * files.memtable_bytes
+    if room_bytes > 0:
+        live = view.written_database().live_files()
+        files.flush(wait=False)
+        if ranges := [each for each in deleted.take(live) if min(2 * each.file_bytes(live), ROOM_BYTES) < room_bytes]:
+            files.start_compaction([(each.low, each.high) for each in ranges])

@@ -158,6 +158,7 @@ class Switches:
         storage_pushdown: storage nodes filter the rows of a stateless gateway's scan, and merge them into partial
             aggregates or keep the first of an order. The transaction has not written the scanned range, and no volatile
             function or routine would miss a row; the gateway tests the filter again.
+        bloom_filters: a point read skips the files whose filter lacks its key. The key's columns have 16 bytes or more.
         tombstone_skip: a scan starts after a run of deleted keys. Nothing has been written into the run since it was
             seen.
         row_hints: guess the row id for an integer primary key that is a separate index. The row found is checked; not
@@ -304,6 +305,7 @@ class Switches:
     wide_columns: bool = True
     batched_reads: bool = True
     storage_pushdown: bool = True
+    bloom_filters: bool = True
     tombstone_skip: bool = True
     row_hints: bool = True
     row_counts: bool = True

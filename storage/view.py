@@ -54,7 +54,7 @@ from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import CATALOG_PREFIX, CatalogHistory
 from storage.mvcc.derived_indexes import Derivation, are_steps
 from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, with_queue
-from storage.mvcc.logical_sizes import VersionBytes
+from storage.mvcc.logical_sizes import VersionBytes, bytes_of
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts, runs_of
 from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, StagedWrites
 from storage.mvcc.store import VersionedStore
@@ -68,6 +68,7 @@ PARTIAL_FORMAT = "boreal partial view 1"
 TEMPORARY_FORMAT = "boreal temporary view"  # it lacks history, so it must never be opened as a durable one
 FLUSH_EVENTS = 50_000  # a restart replays at most about this many events
 FLUSH_ARCHIVED = 100_000  # until the memtable is flushed, every read steps over its deleted keys
+FLUSH_PARTS, FLUSH_STAGED_BYTES = 64, 16 << 20  # until such an event is flushed, a restart would replay all of it
 _WAITING_WRITES = 256  # about a millisecond of work; each batch also writes two records for each table
 _WAITING_WRITES_MAX = 1000  # with this many buffered writes, write without delay
 _KEYS_PER_RECORD = 500  # keys per garbage queue record; one step processes them all, unless the rows are large
@@ -129,7 +130,7 @@ class StorageView:
             its rows. If False, the sizes of such a storage view are meaningless.
         block_cache: A block cache shared with other storage views, to use instead of half of `cache_bytes`.
         defers_moves: Whether to leave the rows of committed large transactions where a crash has left them, because
-            moving them may take seconds. The storage view must then not be used until `trim` has moved them.
+            moving them may take minutes. Reads see them. `move`, `trim` or `storage.maintenance` must move them later.
         seed: The initial contents. The storage view must be new and partial.
         is_temporary: Whether `close` deletes the storage view, which must be partial.
         new_store, new_sizes: Create `store` and `sizes`. Those of a stateless gateway ask the storage nodes.
@@ -173,6 +174,7 @@ class StorageView:
         self._waiting_records: list[tuple[bytes, bytes]] = []  # bookkeeping records for those events
         self._events_since_flush = 0
         self._archived_since_flush = 0
+        self._flushes_published = False
         self._joiner = ChunkAssembler()
         self.derivations: dict[int, Derivation] = {}
         self._replayed: Derivation | None = None  # of the event whose parts are being applied
@@ -208,6 +210,7 @@ class StorageView:
         self.sizes = new_sizes(self, self.garbage, self._row_counts, self._sizes)
         store.count_rows, store.estimate_bytes = self.sizes.rows_at, self.sizes.estimate_bytes
         store.direct_loads, store.layers = self.layers.store.direct_loads, self.layers.store.layers
+        store.written_since_publish = self.layers.store.written_since_publish
         self.layers.store = store
         store.archived_us = self.garbage.archived_us
         if is_uncounted:
@@ -305,6 +308,8 @@ class StorageView:
                 event, self.is_within_event = self._with_entries(self._joiner.whole(event)), event.more
                 events = [*events[:place], event, *events[place + 1 :]]
                 waiting += _WAITING_WRITES_MAX  # parts are large and must not stay buffered
+                if event.part >= FLUSH_PARTS and not event.more:
+                    self._events_since_flush = FLUSH_EVENTS
             else:
                 waiting += len(event.writes) + 1
             if event.catalog_changes or (event.part and self.history.is_within_ddl):
@@ -432,6 +437,8 @@ class StorageView:
         if self._format != FORMAT:
             event = self._select(event)
         if self.layers.has(event.txid):
+            if bytes_of(sum(self.layers.sizes(event.txid).values())) >= FLUSH_STAGED_BYTES:
+                self._events_since_flush, self._flushes_published = FLUSH_EVENTS, True
             self._row_counts.begin(self.layers.tally(event.txid))
             self._sizes.begin(self.layers.sizes(event.txid))
             if event.catalog_changes:
@@ -439,6 +446,13 @@ class StorageView:
             event.writes, records = self.layers.publish(event)
             self._waiting_records += records
         self.apply([event])
+
+    def is_flushing_published(self) -> bool:
+        """Check whether the flush that `publish` starts for a very large event is still running."""
+        if self._flushes_published:
+            is_open = not self.is_closed
+            self._flushes_published = is_open and self.files.rocksdb_property("rocksdb.num-immutable-mem-table") > 0
+        return self._flushes_published
 
     def move(self) -> int:
         """Move a batch of a committed large transaction's rows from their temporary key range to their final keys.

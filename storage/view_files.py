@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from rocksdict import (
-    BlockBasedOptions,
     BottommostLevelCompaction,
     Cache,
     CompactOptions,
     DBCompressionType,
     Options,
     Rdict,
+    SliceTransform,
     WriteOptions,
 )
 
 from journal.errors import CorruptData
-from storage.encoding.versions import failure
+from storage.encoding.table_files import table_options
+from storage.encoding.versions import FILTERED_LENGTH, failure, read_options
 
 _DELETED_WINDOW = 4096
 FLUSH_POLL_SECONDS = 0.02
@@ -27,6 +30,8 @@ RECLAIM_SECONDS = 10
 _DEFAULT_TTL_SECONDS = 30 * 86_400
 BLOCK_BYTES = 8 << 10
 LEVEL0_FILES_MAX = 12  # level-0 files are not compacted yet, so every read consults all of them
+ROOM_BYTES = 1 << 30
+"""RocksDB rewrites a few hundred megabytes at a time, and a full disk would stop the node."""
 
 
 def new_block_cache(size_bytes: int) -> Cache:
@@ -46,6 +51,7 @@ def _options(block_cache: Cache, write_buffer_bytes: int) -> Options:
     options.set_level_zero_stop_writes_trigger(16 * LEVEL0_FILES_MAX)
     options.set_max_background_jobs(2)
     options.set_keep_log_file_num(2)
+    options.set_max_log_file_size(1 << 20)
     options.set_manifest_preallocation_size(64 << 10)  # a storage node has many views, and the default is 4 MB each
     # A MANIFEST quotes the first and last key of every file that it has listed, and erasure cannot ask for a new one.
     options.set_max_manifest_file_size(1)
@@ -61,12 +67,22 @@ def _options(block_cache: Cache, write_buffer_bytes: int) -> Options:
     # until RocksDB compacts the file for another reason.
     options.add_compact_on_deletion_collector_factory(_DELETED_WINDOW, _DELETED_WINDOW // 2, 0.5)
     options.set_compression_type(DBCompressionType.lz4())  # uncached blocks are read often, so favor speed
-    table = BlockBasedOptions()
-    table.set_block_cache(block_cache)
-    table.set_block_size(BLOCK_BYTES)
-    table.set_cache_index_and_filter_blocks(False)
-    options.set_block_based_table_factory(table)
+    options.set_prefix_extractor(SliceTransform.create_fixed_prefix(FILTERED_LENGTH))
+    options.set_block_based_table_factory(table_options(block_cache, BLOCK_BYTES))
     return options
+
+
+class _OrderedDatabase:
+    """The methods of the RocksDB handle `raw`, with iterators that see all keys unless they are given other options.
+
+    With prefix filters, RocksDB's default iterator silently skips the files that lack the prefix of its last seek.
+    """
+
+    def __init__(self, raw: Rdict) -> None:
+        self.raw = raw
+        vars(self).update({name: getattr(raw, name) for name in dir(raw) if not name.startswith("_")})
+        for name in ("iter", "items", "keys", "values"):
+            setattr(self, name, partial(getattr(raw, name), read_opt=read_options()))
 
 
 class ViewFiles:
@@ -78,12 +94,12 @@ class ViewFiles:
 
     def __init__(self, path: Path, block_cache: Cache, write_buffer_bytes: int) -> None:
         self._path = path
-        self._compaction: threading.Thread | None = None
+        self._compactions: list[threading.Thread] = []
         self.options = options = _options(block_cache, write_buffer_bytes)
         try:
             # Without `column_families`, an existing database is opened with the options in its own options file and an
             # 8 MiB cache.
-            self.database: Any = Rdict(str(path), options, column_families={"default": options})
+            self.database: Any = _OrderedDatabase(Rdict(str(path), options, column_families={"default": options}))
         except Exception as error:
             raise CorruptData(f"view {path} cannot be opened: {error}") from error
         write_options: Any = WriteOptions()
@@ -112,17 +128,34 @@ class ViewFiles:
         except Exception as error:
             raise failure(self._path, error) from error
 
+    @property
+    def is_compacting(self) -> bool:
+        """Check whether work from `start_compaction` is still running."""
+        return any(thread.is_alive() for thread in self._compactions)
+
+    def start_compaction(
+        self, ranges: Sequence[tuple[bytes | None, bytes | None]], last_level: BottommostLevelCompaction | None = None
+    ) -> None:
+        """Start rewriting the files of these (first key, last key) ranges, one after the other. None is no bound."""
+        options = CompactOptions()
+        options.set_exclusive_manual_compaction(False)
+        options.set_bottommost_level_compaction(last_level or BottommostLevelCompaction.force_optimized())
+
+        def run() -> None:
+            for low, high in ranges:
+                self.database.compact_range(low, high, options)
+
+        thread = threading.Thread(target=run, daemon=True)
+        thread.start()
+        self._compactions = [*filter(threading.Thread.is_alive, self._compactions), thread]
+
     async def compact(self) -> None:
         """Rewrite all flushed files without their deleted keys, in RocksDB's threads. `close` interrupts it.
 
         RocksDB does not report a failure: the old files then remain among its live files.
         """
-        options = CompactOptions()
-        options.set_bottommost_level_compaction(BottommostLevelCompaction.force())
-        thread = threading.Thread(target=self.database.compact_range, args=(None, None, options), daemon=True)
-        self._compaction = thread
-        thread.start()
-        while thread.is_alive():  # noqa: ASYNC110 - a future would not let `close` wait for the thread
+        self.start_compaction([(None, None)], BottommostLevelCompaction.force())
+        while self.is_compacting:  # noqa: ASYNC110 - a future would not let `close` wait for the thread
             await asyncio.sleep(FLUSH_POLL_SECONDS)
 
     async def reclaim_space(self) -> None:
@@ -139,10 +172,11 @@ class ViewFiles:
                 raise failure(self._path, error) from error
 
     def close(self) -> None:
-        """Close the database, and interrupt `compact`. Raises NodeFatal."""
-        if self._compaction is not None and self._compaction.is_alive():
+        """Close the database, and interrupt its compactions. Raises NodeFatal."""
+        if self.is_compacting:
             self.database.cancel_all_background(True)
-            self._compaction.join()
+            for thread in self._compactions:
+                thread.join()
         try:
             self.database.close()
         except Exception as error:  # an earlier error of a background thread

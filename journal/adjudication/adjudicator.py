@@ -58,7 +58,7 @@ from journal.adjudication.conflict_keys import (
 )
 from journal.adjudication.generations import FEW_KEYS, NEVER, Generations, LastAccesses, Touched
 from journal.event import RELATION_BYTES, Event, Lock, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
-from journal.settings import BULK_KEYS_MAX_DEFAULT, WINDOW_US_DEFAULT
+from journal.settings import BULK_KEYS_MAX_DEFAULT, KEYS_MAX_DEFAULT, WINDOW_US_DEFAULT
 
 LOCK_OF_STRENGTH = {
     KEY_SHARE: int(LockStrength.KEY_SHARE),
@@ -77,8 +77,6 @@ _COMMITTED = Outcome.COMMITTED
 _UNKNOWN_KIND = Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock")
 
 _RENEWAL_STEP_KEYS = 30_000
-
-KEYS_MAX_DEFAULT = 3_000_000
 
 History = Callable[[int, int], Iterable[Event]]
 """history(after_ts, through_ts) yields the events with after_ts < commit_ts <= through_ts, in order."""

@@ -14,6 +14,7 @@ the last part.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from journal.adjudication.adjudicator import Adjudicator
@@ -56,6 +57,8 @@ class StateMachine:
 
     Attributes:
         is_publishing: True between the first and the last part of a large event.
+        held_position: The subscribers already have the events up to this position, and get only the last part of a
+            large one. It is infinite while the node waits for its first subscriber, which replays what it lacks.
         relay: Set while nodes outside the Raft cluster follow this one. It is not given events from a peer's feed.
     """
 
@@ -68,6 +71,7 @@ class StateMachine:
         self._subscribers: list[Subscriber] = []
         self._early: Subscriber | None = None  # the subscriber whose storage view `staging.ahead` feeds
         self.is_publishing = False
+        self.held_position: float = 0
         self.relay: Relay | None = None
 
     def apply(self, index: int, timestamp: int, proposals: list[Proposal]) -> list[Verdict]:
@@ -140,25 +144,29 @@ class StateMachine:
         return verdict, self._parts(index, proposal, staged, verdict)
 
     def _parts(self, index: int, proposal: Proposal, staged: StagedTransaction, verdict: Verdict) -> Iterator[bool]:
-        parts = self._parts_of(proposal, staged, verdict)
+        parts = partial(self._parts_of, proposal, staged, verdict)
         ahead = self._ahead_of(proposal)
-        if ahead is not None:
+        if verdict.position <= self.held_position:
+            self._events.append_parts_later(index, verdict.position, parts)
+            self.is_publishing = False
+            self._publish([self._end_of(proposal, staged, verdict)])
+        elif ahead is not None:
             while not ahead.is_staged(proposal.txid, proposal.fragments):
                 yield False
             others = [each for each in self._subscribers if each is not self._early]
-            for event, packed in self._parts_of(proposal, staged, verdict) if others else ():
+            for event, packed in parts() if others else ():
                 event.writes = decode_writes(packed)
                 for subscriber in others:
                     subscriber([event])
                 yield True
             # The event log is written later, as for small events.
-            self._events.append_parts_later(index, parts)
+            self._events.append_parts_later(index, verdict.position, parts)
             last = self._whole_end_of(proposal, staged, verdict)
             self.is_publishing = False
             ahead.publish(last)
             self.frontier = Frontier(last.position, last.commit_ts)
         else:
-            for event, packed in parts:
+            for event, packed in parts():
                 self._events.append_part(index, event, packed)
                 event.writes = decode_writes(packed)
                 self.is_publishing = event.more
@@ -259,9 +267,10 @@ class StateMachine:
         if self.is_publishing:
             raise BorealError("a large event is being published; subscribe before or after it")
         if after is not None:
-            for event in self._events.read(after + 1):
+            for event in self._events.replay(after + 1):
                 subscriber([event])
         self._subscribers.append(subscriber)
+        self.held_position = 0
         if ahead is not None:
             self.staging.ahead, self._early = ahead, subscriber
 

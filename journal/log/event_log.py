@@ -52,6 +52,7 @@ from journal.event import (
     chain_hash,
     decode_event,
     decode_event_head,
+    decode_writes,
     encode_event_body,
     ends_with_chunk,
 )
@@ -104,6 +105,14 @@ FIRST_LSN = 1 << 24
 
 Part = tuple[Event, bytes]
 """(one part of a large event without its writes, the encoded writes)"""
+
+
+class _QueuedEvent(NamedTuple):
+    """A large event that waits to be appended: its position, a reader of all its parts, and the unwritten ones."""
+
+    position: int
+    read_parts: Callable[[], Iterator[Part]]
+    unwritten: Iterator[Part]
 
 
 class RecordBoundary(NamedTuple):
@@ -184,7 +193,7 @@ class EventLog:
         self._files = EventSegments(disk, directory)
         self._segments = self._files.all
         self._dirty = False
-        self._behind: deque[tuple[int, list[Event] | Iterator[Part]]] = deque()
+        self._behind: deque[tuple[int, list[Event] | _QueuedEvent]] = deque()
         self.large_behind = 0
         self._reserved = 0
         self._spare = f"{directory}/{_SPARE_NAME}"
@@ -218,12 +227,12 @@ class EventLog:
         """
         self._behind.append((raft_index, events))
 
-    def append_parts_later(self, raft_index: int, parts: Iterator[Part]) -> None:
+    def append_parts_later(self, raft_index: int, position: int, parts: Callable[[], Iterator[Part]]) -> None:
         """Queue the parts of one large event, to be appended by `write_behind` or before the next read.
 
         The Raft entries that `parts` reads must not be compacted until the event has been appended.
         """
-        self._behind.append((raft_index, parts))
+        self._behind.append((raft_index, _QueuedEvent(position, parts, parts())))
         self.large_behind += 1
 
     def write_behind(self) -> None:
@@ -246,7 +255,7 @@ class EventLog:
         if isinstance(events, list):
             self.append(raft_index, events)
         else:
-            event, packed = next(events)
+            event, packed = next(events.unwritten)
             self._append_part(raft_index, event, packed)
             if event.more:
                 return
@@ -460,6 +469,19 @@ class EventLog:
                     if event.position >= position:
                         yield event
 
+    def replay(self, position: int) -> Iterator[Event]:
+        """Yield the same events as `read`. If all are still queued, they stay so, and have no hashes."""
+        if position <= self.position:
+            yield from self.read(position)
+            return
+        for _, queued in self._behind.copy():
+            if isinstance(queued, list):
+                yield from [event for event in queued if event.position >= position]
+            elif queued.position >= position:
+                for event, packed in queued.read_parts():
+                    event.writes = decode_writes(packed)
+                    yield event
+
     def records(
         self, position: int, after: RecordBoundary | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
     ) -> Iterator[LocatedRecord]:
@@ -578,7 +600,7 @@ class EventLog:
 
         Iteration starts at or shortly before the first event whose commit timestamp (µs) is after `after_ts`.
         """
-        for path, record in self._records_after(after_ts):
+        for path, record in self._records_after(after_ts, None):
             for _, body in bodies_of(path, record):
                 yield decode_event_head(body)
 
@@ -616,7 +638,7 @@ class EventLog:
 
     def history(self, after_ts: int, through_ts: int) -> Iterator[Event]:
         """Yield the events with after_ts < commit_ts <= through_ts in order, to reload the adjudicator's state."""
-        for path, record in self._records_after(after_ts):
+        for path, record in self._records_after(after_ts, through_ts):
             for event in events_of(path, record, b""):
                 if event.commit_ts > through_ts or event.position > self.position:
                     return
@@ -634,9 +656,10 @@ class EventLog:
             if event.commit_ts > after_ts:
                 yield event.commit_ts, event.txid
 
-    def _records_after(self, after_ts: int) -> Iterator[tuple[str, Record]]:
+    def _records_after(self, after_ts: int, through_ts: int | None) -> Iterator[tuple[str, Record]]:
         """Yield (path, record) from at or shortly before the first event after `after_ts` to the end of the log."""
-        self.write_behind()
+        if through_ts is None or through_ts > self.commit_ts:  # the caller needs queued events
+            self.write_behind()
         place = max(0, bisect_right([s.header.previous_ts for s in self._segments], after_ts) - 1)
         while place and self._segments[place].header.open_part:
             place -= 1
@@ -761,6 +784,10 @@ class EventLog:
             return
         while not self._load_tail(self._segments[-1]):
             path = self._files.remove_newest().path
+            while self._segments and (header := self._segments[-1].header).open_part:
+                if header.next_position <= self.position:
+                    break
+                path = self._files.remove_newest().path  # it has only parts of the same event, and need not be read
             if not self._segments:
                 raise CorruptData(f"{path}: begins within an event, and no segment comes before it")
         self._files.forget_indexes(self._segments[-1].header.sequence)

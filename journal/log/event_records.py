@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from journal.errors import CorruptData
-from journal.event import HASH_BYTES, Event, UnknownFormat, decode_event
+from journal.event import HASH_BYTES, Event, UnknownFormat, decode_event, decode_event_head
 from journal.log.segment import Record
 
 KIND_HEADER = 1
@@ -69,6 +69,6 @@ def events_of(path: str, record: Record, previous: bytes) -> Iterator[Event]:
 
 def first_timestamp(path: str, record: Record) -> int:
     """Return the commit timestamp of a record's first event."""
-    for own, body in bodies_of(path, record):
-        return decode_event(body, b"", own).commit_ts
+    for _, body in bodies_of(path, record):
+        return decode_event_head(body).commit_ts
     raise CorruptData(f"{path} at offset {record.offset}: a record without events")

@@ -146,6 +146,8 @@ class LargeTransaction:
         self._number = 0
         self._refused: Verdict | None = None
         self._route = replica.route()
+        self.is_view_flushing: Callable[[], bool] = bool
+        """Delays the verdict for a bounded time, so that a restart after it need not replay the event."""
 
     async def run(self, header: Proposal, chunks: Iterable[Chunk] | AsyncIterable[Chunk]) -> Verdict:
         """Send all chunks and then the proposal, and return its verdict. An exception abandons the transaction."""
@@ -213,7 +215,12 @@ class LargeTransaction:
         # Sending many fragments takes time. With the old snapshot, every member would have to check everything that
         # committed in the meantime.
         header = msgspec.structs.replace(header, snapshot=await self._replica.renewed(header))
-        return await self._replica.submit(header)
+        verdict = await self._replica.submit(header)
+        for _ in range(_STAGING_STEPS_MAX if verdict.committed else 0):
+            if not self.is_view_flushing():
+                break
+            await asyncio.sleep(_STAGING_STEP_SECONDS)
+        return verdict
 
     def _with_relation_locks(self, header: Proposal) -> Proposal:
         locks, self._relation_locks = header.locks + self._relation_locks, []

@@ -10,7 +10,7 @@ Hot path: `propose` and the loop of `on_forward` run once per transaction.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterable, Iterable
+from collections.abc import AsyncIterable, Callable, Iterable
 from functools import partial
 
 import msgspec
@@ -50,6 +50,7 @@ class Proposer:
         self._contended = core.queue.fairness.contended
         self._silent_ticks = 0
         self._is_cut_off = False
+        self.is_view_flushing: Callable[[], bool] = bool
 
     def propose(self, proposal: Proposal, callback: Callback) -> None:
         """Submit a proposal. `callback(verdict)` runs later on the event loop, never from within this call.
@@ -158,7 +159,9 @@ class Proposer:
     def begin_large(self, txid: int, snapshot: int) -> LargeTransaction:
         """Start a large transaction, which sends its writes in fragments before its proposal."""
         settings = self._settings
-        return LargeTransaction(self, txid, snapshot, settings.transaction_bytes_max, settings.bulk_keys_max)
+        large = LargeTransaction(self, txid, snapshot, settings.transaction_bytes_max, settings.bulk_keys_max)
+        large.is_view_flushing = self.is_view_flushing
+        return large
 
     async def _propose_in_fragments(self, proposal: Proposal, callback: Callback) -> None:
         header = msgspec.structs.replace(proposal, writes=[], locks=[])

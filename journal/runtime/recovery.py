@@ -86,6 +86,7 @@ def adjudicator_for(events: EventLog, settings: ReplicaSettings) -> Adjudicator:
         commit_ts=events.commit_ts,
         window_us=settings.window_us,
         bulk_keys_max=settings.bulk_keys_max,
+        keys_max=settings.window_keys_max,
         history=events.history,
         removed_through=lambda: events.retained_after,
     )

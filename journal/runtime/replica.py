@@ -138,10 +138,13 @@ class Replica:
 
     # ---- startup ----------------------------------------------------------------------------------------------------
 
-    async def start(self) -> None:
+    async def start(self, *, awaits_subscriber: bool = False) -> None:
         """Recover from disk, connect to the peers, and return once this node can serve requests.
 
         A single voter can serve once it is the leader and has applied its whole log.
+
+        Args:
+            awaits_subscriber: The caller will `subscribe` next. Large events are then logged in the background.
 
         Raises:
             NodeFatal, CorruptData: The on-disk state cannot be trusted.
@@ -150,6 +153,7 @@ class Replica:
         lifetime.begin()
         found = recover(self.environment.disk, settings)
         self._open(found)
+        self.machine.held_position = float("inf") if awaits_subscriber else 0
         joins = (settings.joining and found.is_empty) or found.mark is CatchUpMarker.JOINING
         self._connect(found.snapshot.configuration, joins)
         self._build(found.applied)

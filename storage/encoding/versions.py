@@ -3,6 +3,10 @@
 A stored key is the storage key followed by the inverted commit timestamp (2^64 - 1 - ts, big-endian). All versions of a
 key are therefore adjacent, newest first, and the version that a snapshot sees is the first at or after key +
 inverted(snapshot). An empty value is a tombstone.
+
+**Bounded seeks.** RocksDB steps over deleted keys until it finds a live one, however far beyond the wanted keys that
+is. An iterator that serves many reads cannot have bounds, so it gives up after `SKIPPED_MAX` of them (`LIMITED`). The
+read then continues with an iterator that ends where its keys end (`iterator_below`).
 """
 
 from __future__ import annotations
@@ -11,6 +15,8 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+
+from rocksdict import ReadOptions
 
 from journal.errors import CorruptData, NodeFatal
 from storage.encoding import keys
@@ -28,6 +34,24 @@ DIRECT_LOAD_SUFFIX = b"\xff" * 8
 
 ARCHIVE_PREFIX = keys.prefix(0, 7)
 """Key prefix of the version archive (see `storage.mvcc.version_archive`)."""
+
+SKIPPED_MAX = 32
+
+FILTERED_LENGTH = keys.PREFIX_LENGTH + 16
+"""How many leading bytes of each stored key are in its file's Bloom filter: those of a key that is one uuid."""
+
+
+def read_options(*, skipped_max: int = 0, uses_filters: bool = False) -> ReadOptions:
+    """Build the options of an iterator. A `skipped_max` of 0 means no limit."""
+    options = ReadOptions()
+    options.set_max_skippable_internal_keys(skipped_max)
+    options.set_total_order_seek(not uses_filters)
+    return options
+
+
+LIMITED = read_options(skipped_max=SKIPPED_MAX)
+FILTERED = read_options(skipped_max=SKIPPED_MAX, uses_filters=True)
+"""Like `LIMITED`, but a seek is right only about keys that share their first `FILTERED_LENGTH` bytes with its own."""
 
 
 class DamagedView(CorruptData):
@@ -66,14 +90,32 @@ def damage(database: Any, stored: bytes) -> DamagedView:
     return DamagedView(f"view {database.path()}: a scan ended in {stored[:6].hex()}, before the end of the view")
 
 
+def iterator_below(database: Any, high: bytes) -> Any:
+    """Create an iterator that ends before `high`. The caller must keep that very object alive while it is used.
+
+    rocksdict 0.3.29 neither copies the bound nor holds a reference to it, and its lower bounds do not work.
+    """
+    options = read_options()
+    options.set_iterate_upper_bound(high)
+    return database.iter(read_opt=options)
+
+
 def stored_between(database: Any, low: bytes, high: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (stored key, value) for low <= stored key < high. Raise DamagedView if the data ends before `high`."""
-    stored = low
-    for stored, value in database.items(from_key=low):
-        if stored >= high:
+    """Yield (stored key, value) for low <= stored key < high. Raises DamagedView."""
+    iterator = iterator_below(database, high)
+    iterator.seek(low)
+    while (stored := iterator.key()) is not None:
+        yield stored, iterator.value()
+        iterator.next()
+    check(iterator, database)
+
+
+def versions_of(database: Any, key: bytes, snapshot: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield (stored key, value) for the versions of `key` up to `snapshot`, newest first. Raises DamagedView."""
+    for pair in stored_between(database, key + inverted(snapshot), key + DIRECT_LOAD_SUFFIX + b"\0"):
+        if pair[0][:-VERSION_LENGTH] != key:
             return
-        yield stored, value
-    raise damage(database, stored)
+        yield pair
 
 
 def stored_under(database: Any, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -81,12 +123,15 @@ def stored_under(database: Any, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
     return stored_between(database, prefix, keys.successor(prefix))
 
 
-def check(iterator: Any, database: Any) -> None:
-    """Raise DamagedView if the iterator stopped because of an error rather than at the end of the data."""
+def check(iterator: Any, database: Any) -> bool:
+    """Return whether an iterator without a key is at its end, and False if it has given up. Raises DamagedView."""
     try:
         iterator.status()
     except Exception as error:
+        if str(error).startswith("Result incomplete"):
+            return False
         raise DamagedView(f"view {database.path()}: {error}") from error
+    return True
 
 
 def inverted(timestamp: int) -> bytes:
@@ -111,8 +156,9 @@ def newest_version(iterator: Any, database: Any, key: bytes, snapshot: int) -> t
     iterator.seek(key + _U64.pack(_MAXIMUM - snapshot))
     found = iterator.key()
     if found is None or found[:-8] != key:
-        if found is None:
-            check(iterator, database)
+        if found is None and not check(iterator, database):
+            for stored, value in versions_of(database, key, snapshot):
+                return timestamp_of(stored), value
         return None
     return _MAXIMUM - _U64.unpack(found[-8:])[0], iterator.value()
 

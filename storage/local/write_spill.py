@@ -27,12 +27,14 @@ from threading import Thread
 from typing import IO, Any, Protocol
 from weakref import WeakValueDictionary
 
-from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import Cache, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
 from storage import steps
 from storage.disk_room import require_free
+from storage.encoding.table_files import table_options
+from storage.encoding.versions import iterator_below
 from storage.fork_pin import ITERATOR_OWNERS, ForkPin
-from storage.mvcc.scans import BYTES_PER_BATCH_ROW, MergedScan
+from storage.mvcc.scans import BYTES_PER_BATCH_ROW, MergedScan, pairs_from
 from storage.store import Scan
 
 Write = tuple[bytes, int]
@@ -44,8 +46,8 @@ ROLLED_BACK = -1
 _ORDER = b"\xff"
 """Prefix of the records that map sequence numbers to keys. No storage key starts with it."""
 
-_START, _END = b"\0", b"\xff" * 10
-"""Sentinel keys that sort before and after all others, so that a scan can distinguish its end from a read error."""
+_END = b"\xff" * 10
+"""A sentinel key that sorts after all others, so that a scan can distinguish its end from a read error."""
 
 _HEAD = struct.Struct(">BQ")
 _NUMBER = struct.Struct(">Q")
@@ -135,10 +137,9 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         options.set_max_write_buffer_number(4)
         options.set_max_open_files(-1)
         options.set_compression_type(DBCompressionType.lz4())
-        table = BlockBasedOptions()
         # The default cache has locks, which a compaction could hold during a fork.
-        table.set_block_cache(Cache.new_hyper_clock_cache(_CACHE_BYTES, _BLOCK_BYTES))
-        options.set_block_based_table_factory(table)
+        cache = Cache.new_hyper_clock_cache(_CACHE_BYTES, _BLOCK_BYTES)
+        options.set_block_based_table_factory(table_options(cache, _BLOCK_BYTES))
         # Never stall writes for compaction. Reads tolerate the additional files.
         options.set_level_zero_slowdown_writes_trigger(_NEVER)
         options.set_level_zero_stop_writes_trigger(_NEVER)
@@ -156,7 +157,6 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by table or index prefix
         self._is_worker = False
         first = WriteBatch(raw_mode=True)
-        first.put(_START, b"")
         first.put(_END, b"")
         self._write(first)
         self._finalizer = weakref.finalize(self, _remove, self._database, path, os.getpid())
@@ -389,30 +389,24 @@ class _Range:
         self._memory = memory
         self._written = written
         self._number = _NUMBER.pack(number)
-        self._items = database.items(backwards=reverse, from_key=high if reverse else low)
-        self._low = low
-        self._high = high
-        self._reverse = reverse
+        self._high = high  # the iterator borrows it
+        self._iterator = iterator_below(database, high)
+        self._items = pairs_from(self._iterator, low, reverse=reverse)
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
         found: list[tuple[bytes, bytes]] = []
-        size = count = 0
-        for key, value in self._items:
-            if key >= self._high:
-                if self._reverse:
-                    continue  # a reverse scan starts at the exclusive upper bound if that key exists
-                break
-            if key < self._low:
-                break
+        size = 0
+        for read, (key, value) in enumerate(self._items, 1):
             if value[1 : _HEAD.size] < self._number and (key not in self._memory or self._written(key) is not None):
                 found.append((key, value[_HEAD.size :]))
             size += len(value)
-            count += 1
-            if count >= limit or size > limit * BYTES_PER_BATCH_ROW:
+            if read >= limit or size > limit * BYTES_PER_BATCH_ROW:
                 return found
-        else:
-            raise unreadable()
+        try:
+            self._iterator.status()
+        except Exception as error:  # rocksdict raises plain Exception for all errors
+            raise unreadable() from error
         self.done = True
         return found
 

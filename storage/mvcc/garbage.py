@@ -25,10 +25,9 @@ from storage.encoding import keys
 from storage.encoding.versions import (
     ARCHIVE_PREFIX,
     VERSION_LENGTH,
-    inverted,
-    key_of,
     stored_between,
     timestamp_of,
+    versions_of,
     write_batch,
 )
 from storage.mvcc import version_archive
@@ -86,6 +85,8 @@ class GarbageCollector:
         self._staged = staged
         self._row_counts = row_counts
         self._sizes = sizes
+        self._deleted = staged.deleted
+        self._collected = QUEUE_PREFIX  # all earlier queue records are deleted, and would have to be stepped over
         self.dropped_count = 0
         self._archived: bytes = database.get(version_archive.RECORD_KEY) or b""  # the last archived queue record
         stored = database.get(HORIZON_KEY)
@@ -128,6 +129,7 @@ class GarbageCollector:
         self._sizes.save(batch, version_archive.RECORD_KEY, record)
         writes = batch.len()
         write_batch(self._database, batch)
+        self._deleted.note_keys(versions)
         self._archived = record
         return writes
 
@@ -145,7 +147,8 @@ class GarbageCollector:
         done = size = 0
         removed_through = self.horizon
         versions: dict[bytes, bytes] = {}
-        for stored, value in self._queued(QUEUE_PREFIX, horizon):
+        records: dict[bytes, bytes] = {}
+        for stored, value in stored_between(self._database, self._collected, QUEUE_PREFIX + _U64.pack(max(0, horizon))):
             if done >= keys_max or size >= steps.BYTES_MAX:
                 break
             superseded_at = version_archive.superseded_at(stored)
@@ -160,10 +163,13 @@ class GarbageCollector:
                 size += self._collect_key(prefix + key, superseded_at, versions)
             else:
                 batch.delete(stored)
+                records[stored] = value
             removed_through = max(removed_through, superseded_at)
         for stored in versions:
             batch.delete(stored)
         self._sizes.remove(versions)  # archived versions have a reserved prefix, which has no size
+        if done >= keys_max or size >= steps.BYTES_MAX:
+            horizon = min(horizon, removed_through)  # a table's archived versions are counted only if they go first
         for stored, prefix in [*self._queued(DROPPED_PREFIX, horizon), *self._queued(DROPPED_INDEXES_PREFIX, horizon)]:
             done += 1
             self.dropped_count += 1
@@ -174,6 +180,8 @@ class GarbageCollector:
             self.horizon = removed_through
             self._sizes.save(batch, HORIZON_KEY, _U64.pack(removed_through))
             write_batch(self._database, batch)
+            self._collected = max(records, default=self._collected)
+            self._deleted.note_keys(versions | records)
         return done
 
     def delete_older(self, prefix: bytes, before_us: int, keys_max: int) -> Iterator[None]:
@@ -207,22 +215,19 @@ class GarbageCollector:
             self._row_counts.forget(storage_id)
             batch.delete(record_key(storage_id))
         self._staged.forget(prefix, batch)
-        self._sizes.forget(prefix, batch)
-        high = keys.successor(prefix)
-        batch.delete_range(prefix, high)
-        batch.delete_range(ARCHIVE_PREFIX + prefix, ARCHIVE_PREFIX + high)
+        self._deleted.delete_prefix(batch, prefix, self._sizes.forget(prefix, batch))
+        self._deleted.delete_prefix(batch, ARCHIVE_PREFIX + prefix, 0)  # its versions have expired before it
 
     def _collect_key(self, key: bytes, superseded_at: int, found: dict[bytes, bytes]) -> int:
         """Add to `found` the versions of `key` before `superseded_at`, and that version too if it is a tombstone.
 
         Returns the size of the values that were read.
         """
-        iterator, size = self._database.iter(), 0
-        iterator.seek(key + inverted(superseded_at))
-        # If a version is already in `found`, so are all older ones.
-        while (stored := key_of(iterator, self._database))[:-VERSION_LENGTH] == key and stored not in found:
-            size += len(value := iterator.value())
+        size = 0
+        for stored, value in versions_of(self._database, key, superseded_at):
+            if stored in found:  # then so are all older ones
+                break
+            size += len(value)
             if timestamp_of(stored) < superseded_at or not value:
                 found[stored] = value
-            iterator.next()
         return size

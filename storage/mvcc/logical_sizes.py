@@ -117,12 +117,14 @@ class VersionBytes:
         self._changes[prefix] = total - self.by_prefix.get(prefix, 0)
         self._measured = (-1, {})
 
-    def forget(self, dropped: bytes, batch: WriteBatch) -> None:
-        """Discard the sizes under the key prefix of a storage id or index whose key range `batch` deletes."""
+    def forget(self, dropped: bytes, batch: WriteBatch) -> int:
+        """Discard the sizes under the key prefix of a storage id or index that `batch` deletes. Return their sum."""
+        total = 0
         for prefix in [prefix for prefix in self.by_prefix if prefix.startswith(dropped)]:
-            del self.by_prefix[prefix]
+            total += self.by_prefix.pop(prefix)
             self._changes.pop(prefix, None)
             batch.delete(SIZES_PREFIX + prefix)
+        return bytes_of(total)
 
     def save(self, batch: WriteBatch, key: bytes, value: bytes) -> None:
         """Add to `batch` the changes since the last call, and the bookkeeping record that says how far they go."""
@@ -224,6 +226,11 @@ def known(sizes: Sizes) -> Generator[None, None, Sizes]:
 def total_of(versions: int, size_bytes: int) -> int:
     """Combine a number of versions and the bytes of their keys and values into a total."""
     return versions * _VERSION + size_bytes
+
+
+def bytes_of(total: int) -> int:
+    """Return the bytes of the keys and values in a total."""
+    return total % _VERSION
 
 
 def add_bytes(totals: defaultdict[bytes, int], writes: Iterable[Write]) -> None:

@@ -18,7 +18,17 @@ from storage import store
 from storage.cache.pages import AFTER_VERSIONS
 from storage.cache.recent_writes import RecentVersions
 from storage.cache.tombstone_skip import FirstLiveKeys
-from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, damage, inverted, key_of, newest_version
+from storage.encoding.keys import successor
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    LIMITED,
+    SENTINEL,
+    check,
+    inverted,
+    iterator_below,
+    key_of,
+    newest_version,
+)
 from storage.fork_pin import ITERATOR_OWNERS
 
 TOMBSTONE_LIMIT = 4096  # tombstones skipped before a batch ends, which bounds the time per batch
@@ -69,6 +79,13 @@ class StagedLayer:
         """Check whether a row with low <= key < high has yet to be moved out of this temporary key range."""
         return self._seek(self.prefix + max(low, self.moved_to)) < self.prefix + high
 
+    def storage_ids(self) -> Iterator[bytes]:
+        """Yield the storage ids (4 bytes each) of the rows."""
+        low = self.prefix + b"\0"
+        while (stored := self._seek(low)) < self.prefix + SENTINEL:
+            yield (storage := stored[len(self.prefix) :][:4])
+            low = self.prefix + successor(storage)
+
     def _seek(self, wanted: bytes) -> bytes:
         self._iterator.seek(wanted)
         return key_of(self._iterator, self._database)
@@ -82,8 +99,8 @@ class Scan:
     """
 
     __slots__ = (
-        "__weakref__", "_database", "_first_live_keys", "_high", "_items", "_last", "_low", "_snapshot", "_suffix",
-        "done",
+        "__weakref__", "_database", "_first_live_keys", "_high", "_items", "_last", "_low", "_reached", "_snapshot",
+        "_suffix", "done",
     )  # fmt: skip
 
     def __init__(
@@ -93,7 +110,8 @@ class Scan:
         self._database = database
         self._first_live_keys = first_live_keys  # set to None once a row has been found
         self._snapshot = snapshot
-        self._items = database.items(from_key=low if first_live_keys is None else first_live_keys.start(low, snapshot))
+        self._reached = low if first_live_keys is None else first_live_keys.start(low, snapshot)
+        self._items = database.items(from_key=self._reached, read_opt=LIMITED)
         self._low = low
         self._high = high or SENTINEL
         self._suffix = inverted(snapshot)
@@ -105,7 +123,7 @@ class Scan:
 
         A short or empty result does not mean that the scan has ended; check `done`.
         """
-        high, suffix, last = self._high, self._suffix, self._last
+        high, suffix, last, stored = self._high, self._suffix, self._last, self._reached
         found: list[tuple[bytes, bytes]] = []
         append = found.append
         skipped = deleted = 0
@@ -120,7 +138,8 @@ class Scan:
                 if skipped > SKIP_LIMIT:
                     # Too many unwanted versions: seek to the visible one, or past the key if it is already resolved.
                     # Returning the partial batch also bounds the time between the caller's yields.
-                    self._items = self._database.items(from_key=key + (b"\xff" * 9 if key == last else suffix))
+                    stored = key + (AFTER_VERSIONS if key == last else suffix)
+                    self._items = self._database.items(from_key=stored, read_opt=LIMITED)
                     self.done = False
                     break
                 continue
@@ -139,9 +158,10 @@ class Scan:
                     self.done = False
                     break
         else:
-            if self._items is not _END:
-                raise damage(self._database, last or self._low)
-        self._last = last
+            if self._items is not _END:  # a run of deleted keys, or an error, which the next iterator reports
+                self._database = PinnedDatabase(self._database, high)
+                self._items, self.done = self._database.items(stored), False
+        self._last, self._reached = last, stored
         if self._first_live_keys is not None:
             if deleted or self._low in self._first_live_keys.starts:
                 self._first_live_keys.note(self._low, found[0][0] if found else last, self._snapshot, deleted)
@@ -153,12 +173,13 @@ class Scan:
 class ReverseScan:
     """A scan of the rows visible at `snapshot` with low <= key < high, in batches and in descending key order."""
 
-    __slots__ = ("__weakref__", "_bound", "_database", "_iterator", "_low", "_suffix", "done")
+    __slots__ = ("__weakref__", "_bound", "_database", "_first", "_iterator", "_low", "_suffix", "done")
 
     def __init__(self, database: Any, low: bytes, high: bytes, snapshot: int) -> None:
         ITERATOR_OWNERS.add(self)
-        self._database = database
-        self._iterator = database.iter()
+        self._database = PinnedDatabase(database, high or SENTINEL)
+        self._iterator = database.iter(read_opt=LIMITED)
+        self._first = b""  # the first stored key of the range, once a run of deleted keys has been met
         self._low = low
         self._bound: bytes | None = high or SENTINEL
         self._suffix = inverted(snapshot)
@@ -171,7 +192,13 @@ class ReverseScan:
         """
         if self._bound is None:
             return []
-        found, self._bound = backward(self._iterator, self._database, self._low, self._bound, self._suffix, limit)
+        database, low = self._database, self._low
+        found, self._bound = backward(self._iterator, database, low, self._bound, self._suffix, limit, self._first)
+        if self._bound is not None and not check(self._iterator, database):
+            # An iterator cannot have a lower bound, so the scan must know its last key without stepping beyond it.
+            self._iterator, self._first = database.iterator, next(database.items(low))[0]
+            if self._first >= self._bound:
+                self._bound = None
         self.done = self._bound is None
         return found
 
@@ -180,11 +207,14 @@ ScanBatch = tuple[list[tuple[bytes, bytes]], bytes | None]
 """(visible pairs, key at which to continue or None at the end of the range)"""
 
 
-def backward(iterator: Any, database: Any, low: bytes, bound: bytes, suffix: bytes, limit: int) -> ScanBatch:
+def backward(
+    iterator: Any, database: Any, low: bytes, bound: bytes, suffix: bytes, limit: int, first: bytes = b""
+) -> ScanBatch:
     """Read the visible pairs among up to `limit` keys below `bound`, in descending order down to `low`.
 
     Iterating backward reaches a key's oldest version first, which for most keys is the only one. `suffix` is the
-    inverted snapshot timestamp.
+    inverted snapshot timestamp, and `first` the first stored key of the range, if known. The batch ends early if the
+    iterator gives up.
 
     Returns:
         (list of (key, value) pairs, `bound` for the next call or None at the end of the range).
@@ -195,19 +225,25 @@ def backward(iterator: Any, database: Any, low: bytes, bound: bytes, suffix: byt
     if stored is not None and stored >= bound:
         iterator.prev()
         stored = iterator.key()
+    first_key = first[:-8]
     while limit > 0:
         if stored is None or stored < low:
-            if stored is None:
-                check(iterator, database)
-            return found, None
+            return found, None if stored is not None or check(iterator, database) else bound
         key = stored[:-8]
         value = iterator.value() if stored[-8:] >= suffix else b""
-        iterator.prev()
-        stored = iterator.key()
+        if key != first_key:
+            iterator.prev()
+            stored = iterator.key()
+            if stored is None and not check(iterator, database):
+                break  # newer versions of this key may follow
         # several versions: seek to the visible one, then to the previous key
         if stored is not None and stored[:-8] == key:
             iterator.seek(key + suffix)
-            value = iterator.value() if key_of(iterator, database)[:-8] == key else b""
+            if (stored := iterator.key()) is None and not check(iterator, database):
+                break
+            value = iterator.value() if stored is not None and stored[:-8] == key else b""
+            if key == first_key:
+                return [*found, (key, value)] if value else found, None
             iterator.seek_for_prev(key)
             stored = iterator.key()
         if value:
@@ -228,10 +264,13 @@ def forward(iterator: Any, database: Any, low: bytes, high: bytes, suffix: bytes
     """
     found: list[tuple[bytes, bytes]] = []
     last = b""
-    passed = 0
+    passed, wanted = 0, limit
     iterator.seek(low)
     while passed <= SKIP_LIMIT:
-        stored = key_of(iterator, database)
+        if (stored := iterator.key()) is None:
+            if check(iterator, database):
+                return found, None
+            return forward(iterator_below(database, high), database, low, high, suffix, wanted)
         if stored >= high:
             return found, None
         key = stored[:-8]
@@ -249,6 +288,20 @@ def forward(iterator: Any, database: Any, low: bytes, high: bytes, suffix: bytes
                 passed += 1
         iterator.next()
     return found, found[-1][0] + AFTER_VERSIONS if found else low
+
+
+def pairs_from(iterator: Any, low: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the pairs between `low` and the iterator's bound, without a step beyond. The caller checks its status."""
+    iterator.seek(low)
+    last = iterator.key() if reverse else None
+    if last is not None:
+        iterator.seek_to_last()
+    step = iterator.prev if reverse else iterator.next
+    while (key := iterator.key()) is not None:
+        yield key, iterator.value()
+        if key == last:
+            return
+        step()
 
 
 class MergedScan:
@@ -314,7 +367,7 @@ class LayerScan:
     """
 
     __slots__ = (
-        "__weakref__", "_database", "_high", "_layer", "_low", "_recent", "_reverse", "_rows", "_snapshot", "done",
+        "__weakref__", "_database", "_high", "_iterator", "_layer", "_recent", "_rows", "_snapshot", "done",
     )  # fmt: skip
 
     def __init__(
@@ -333,10 +386,10 @@ class LayerScan:
         self._layer = layer
         self._recent = recent
         self._snapshot = snapshot
-        self._reverse = reverse
-        self._low = layer.prefix + max(low, layer.moved_to, b"\0")  # above the layer's start marker
-        self._high = layer.prefix + high
-        self._rows = database.items(backwards=reverse, from_key=self._high if reverse else self._low)
+        low = layer.prefix + max(low, layer.moved_to, b"\0")  # above the layer's start marker
+        self._high = layer.prefix + high  # the iterator borrows it
+        self._iterator = iterator_below(database, self._high)
+        self._rows = pairs_from(self._iterator, low, reverse=reverse)
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
@@ -344,20 +397,15 @@ class LayerScan:
 
         A deleted row has the value b"".
         """
-        low, high, length = self._low, self._high, len(self._layer.prefix)
+        length = len(self._layer.prefix)
         found: list[tuple[bytes, bytes]] = []
         for stored, value in self._rows:
-            if not low <= stored < high:
-                if self._reverse and stored == high:
-                    continue  # a reverse scan starts at the exclusive bound if that key exists
-                self.done = True
-                break
             found.append((stored[length:], value[:-1]))
             limit -= 1 + len(value) // BYTES_PER_BATCH_ROW
             if limit <= 0:
                 break
         else:
-            raise damage(self._database, self._layer.prefix)
+            self.done = check(self._iterator, self._database)
         if self._recent is not None:
             self._replace_overwritten(found, self._recent)
         return found
@@ -371,7 +419,7 @@ class LayerScan:
         versions: Any = None
         for place, (key, _) in enumerate(found):
             if not is_known or key in young or key in older:
-                versions = versions or self._database.iter()
+                versions = versions or self._database.iter(read_opt=LIMITED)
                 version = newest_version(versions, self._database, key, self._snapshot)
                 if version is not None and version[0] > layer.commit_ts:
                     found[place] = key, version[1]
@@ -380,26 +428,29 @@ class LayerScan:
 
 
 class PinnedDatabase:
-    """A proxy of the database for one scan, whose `items` always shows the state at the proxy's creation.
+    """A proxy of the database for one scan, whose `items` always shows the keys below `high` at the proxy's creation.
 
     It seeks with one iterator, because the iterators of rocksdict's snapshots show the newest state instead (0.3.29).
     """
 
-    __slots__ = ("__weakref__", "_iterator", "iter", "path")
+    __slots__ = ("__weakref__", "_high", "iter", "iterator", "path")
 
-    def __init__(self, database: Any) -> None:
+    def __init__(self, database: Any, high: bytes) -> None:
         ITERATOR_OWNERS.add(self)
-        self._iterator = database.iter()
+        self._high = high
+        self.iterator = iterator_below(database, high)
         self.iter = database.iter
         self.path = database.path
 
-    def items(self, from_key: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the stored pairs from `from_key` on. The result of an earlier call must not be used any more."""
-        iterator = self._iterator
+    def items(self, from_key: bytes, read_opt: object = None) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the stored pairs from `from_key` on, and then `high`. An earlier result must not be used any more."""
+        iterator = self.iterator
         iterator.seek(from_key)
         while (stored := iterator.key()) is not None:
             yield stored, iterator.value()
             iterator.next()
+        check(iterator, self)
+        yield self._high, b""
 
 
 class ArchiveScan:

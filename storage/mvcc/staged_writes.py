@@ -10,7 +10,7 @@ the layer's commit timestamp together with the frontier. From then on, reads at 
 consult the layer (`storage.mvcc.store`), until all its rows have been moved to their final keys. The end result is the
 same as with ordinary writes, and older versions are never touched.
 
-A crash loses nothing. When the storage view is opened, the remaining rows of published layers are moved and unpublished
+A crash loses nothing. When the storage view is opened, the moves of published layers start over and unpublished
 layers are deleted. If such a transaction did commit, its event is delivered again with all its writes.
 
 Keys that ascend bypass the memtable, both when they are staged and when they are moved (`storage.mvcc.sorted_loads`).
@@ -44,10 +44,19 @@ from journal.value_chunks import ChunkAssembler
 from storage import steps
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, stored_under, write_batch
-from storage.mvcc.logical_sizes import Sizes, add_bytes, total_of
+from storage.encoding.versions import (
+    DIRECT_LOAD_SUFFIX,
+    SENTINEL,
+    damage,
+    inverted,
+    stored_between,
+    stored_under,
+    write_batch,
+)
+from storage.mvcc.deleted_ranges import DeletedRange, DeletedRanges
+from storage.mvcc.logical_sizes import Sizes, add_bytes, bytes_of, total_of
 from storage.mvcc.row_counts import tally_of, tally_of_kinds
-from storage.mvcc.scans import StagedLayer
+from storage.mvcc.scans import PinnedDatabase, StagedLayer
 from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished
 from storage.mvcc.store import VersionedStore
 from storage.optimizations import ENABLED
@@ -118,6 +127,7 @@ class StagedWrites:
     Attributes:
         store: The store that serves reads. This class keeps its list of published layers current.
         direct_loaders: Maps each directly loaded prefix to the id of the uncommitted transaction that is loading it.
+        deleted: Counts what this object and the garbage collector delete.
     """
 
     def __init__(self, database: Any, options: Options, is_known: Callable[[bytes], bool]) -> None:
@@ -126,9 +136,10 @@ class StagedWrites:
         self._is_known = is_known
         self.direct_loaders: dict[bytes, int] = {}
         self._staged: dict[int, _Staged] = {}  # by transaction id
+        self.deleted = DeletedRanges()
         self._count = 0
         self._moving: Any = None  # an iterator over the steps of the oldest layer
-        self._moved = 0
+        self._moved = self._moved_bytes = 0
         self._mover = SortedLoader(database, options, "move")
         self.store = VersionedStore(database)
 
@@ -212,9 +223,7 @@ class StagedWrites:
         """
         if place < _FIRST_USER_PREFIX or place in self.direct_loaders or self._is_known(place):
             return False
-        iterator = self._database.iter()
-        iterator.seek(place)
-        if key_of(iterator, self._database).startswith(place):
+        if any(stored_under(self._database, place)):
             return False  # rows of a dropped table
         self.direct_loaders[place] = txid
         batch.put(DIRECT_LOADS_PREFIX + place, _U64.pack(_UNPUBLISHED))
@@ -223,8 +232,8 @@ class StagedWrites:
     def _clear(self, places: Iterable[bytes], batch: WriteBatch) -> None:
         """Delete the directly loaded rows under these prefixes and release their reservations."""
         for place in places:
-            del self.direct_loaders[place]
-            batch.delete_range(place, keys.successor(place))
+            staged = self._staged[self.direct_loaders.pop(place)]
+            self.deleted.delete_prefix(batch, place, bytes_of(staged.sizes.get(place, 0)))
             batch.delete(DIRECT_LOADS_PREFIX + place)
         self.store.release()  # its iterator may still see the rows, and another transaction may reuse the prefix
 
@@ -254,12 +263,14 @@ class StagedWrites:
 
         Used when the transaction aborted, or when its event arrives with all its writes.
         """
-        staged = self._staged.pop(txid, None)
+        staged = self._staged.get(txid)
         if staged is not None:
             staged.loader.discard()
             batch = WriteBatch(raw_mode=True)
-            batch.delete_range(staged.prefix, keys.successor(staged.prefix))
+            in_layer = [total for place, total in staged.sizes.items() if not staged.is_in_place.get(place)]
+            self.deleted.delete_prefix(batch, staged.prefix, bytes_of(sum(in_layer)))
             self._clear(staged.direct_loads(), batch)
+            del self._staged[txid]
             write_batch(self._database, batch)
 
     def has(self, txid: int) -> bool:
@@ -293,7 +304,7 @@ class StagedWrites:
         transactions that join the queue as their rows are moved.
         """
         database, layers = self._database, self.store.layers
-        queue = database.items(from_key=record + b"\0" if record else QUEUE_PREFIX)
+        queue = PinnedDatabase(database, keys.successor(QUEUE_PREFIX)).items(record + b"\0" if record else QUEUE_PREFIX)
         return chain(
             _queued(database, queue, commit_ts, {layer.commit_ts for layer in layers}),
             *[_in_layer(database, database.items(from_key=layer.prefix), layer) for layer in layers],
@@ -347,10 +358,11 @@ class StagedWrites:
         layer = self.store.layers[-1]
         if self._moving is None:
             self._moving = steps.split(self._database.items(from_key=layer.prefix), ROWS_PER_STEP)
-            self._moved = 0
+            self._moved = self._moved_bytes = 0
         pairs = next(self._moving, None)
         if pairs is None:
             raise damage(self._database, layer.prefix)
+        self._moved_bytes += sum(map(len, chain.from_iterable(pairs)))
         if ENABLED.sorted_loads and self._move_sorted(layer, pairs):
             self._moved += 1
             return len(self.store.layers)
@@ -380,7 +392,7 @@ class StagedWrites:
             layer.moved_to = stored[length:]
             return len(self.store.layers)
         batch.delete(PUBLISHED_PREFIX + _U64.pack(layer.commit_ts))
-        batch.delete_range(layer.prefix, keys.successor(layer.prefix))
+        self.deleted.delete_prefix(batch, layer.prefix, self._moved_bytes)
         write_batch(self._database, batch)
         self._moving = None
         layer.moved_to = SENTINEL
@@ -415,7 +427,7 @@ class StagedWrites:
         """Finish or discard the writes of large transactions that a crash or shutdown interrupted.
 
         Rows that were not visible yet are deleted; if their transaction did commit, its event is delivered again. The
-        caller must `move` the others to their final keys before anything is read or staged.
+        others can be read at once, and the caller must `move` them.
         """
         delete_unfinished(self._database)
         batch = WriteBatch(raw_mode=True)
@@ -423,7 +435,7 @@ class StagedWrites:
             place = stored[len(DIRECT_LOADS_PREFIX) :]
             commit_ts = _U64.unpack(value)[0]
             if commit_ts == _UNPUBLISHED:
-                batch.delete_range(place, keys.successor(place))
+                self._delete_abandoned(place, keys.successor(place), batch)
                 batch.delete(stored)
             else:
                 self.store.direct_loads[place] = commit_ts
@@ -432,16 +444,22 @@ class StagedWrites:
         for stored, prefix in stored_under(self._database, PUBLISHED_PREFIX):
             commit_ts = _U64.unpack_from(stored, keys.PREFIX_LENGTH)[0]
             published.insert(0, StagedLayer(self._database, prefix, commit_ts))
+            self._count = max(self._count, int.from_bytes(prefix[keys.PREFIX_LENGTH :]))
+            self.store.written_since_publish.update(published[0].storage_ids())  # any of them may have been
         self.store.layers = (*published, *self.store.layers)
         batch, low = WriteBatch(raw_mode=True), LAYERS_PREFIX
         for layer in published:  # its move starts over, and another release may have divided it into other records
             queue = QUEUE_PREFIX + _U64.pack(layer.commit_ts)
             batch.delete_range(queue + _U64.pack(_MOVED_PART), keys.successor(queue))
         for high in [*sorted(layer.prefix for layer in published), keys.successor(LAYERS_PREFIX)]:
-            if next(iter(self._database.keys(from_key=low)), SENTINEL) < high:
-                batch.delete_range(low, high)
+            if any(stored_between(self._database, low, high)):
+                self._delete_abandoned(low, high, batch)
             low = keys.successor(high)
         write_batch(self._database, batch)
+
+    def _delete_abandoned(self, low: bytes, high: bytes, batch: WriteBatch) -> None:
+        batch.delete_range(low, high)
+        self.deleted.note(low, high, DeletedRange(low, high).file_bytes(self._database.live_files()))
 
     def forget(self, dropped: bytes, batch: WriteBatch) -> None:
         """Add to `batch` the deletion of the direct-load records of a dropped table or index.

@@ -31,7 +31,17 @@ from storage.cache.row_pages import RangeScan
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, inverted, newest_version
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    FILTERED,
+    FILTERED_LENGTH,
+    LIMITED,
+    SENTINEL,
+    VERSION_LENGTH,
+    inverted,
+    newest_version,
+    versions_of,
+)
 from storage.mvcc.scans import (
     ArchiveScan,
     LayerScan,
@@ -51,8 +61,9 @@ ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables an
 STEPS_TRIED = 8  # after this many non-adjacent keys in a row, stop trying next() before seek()
 NEAR_ROWS = 32  # rows that a scan reads with the shared iterator before it creates its own
 
-_U64 = struct.Struct(">Q")
-_MAXIMUM = 0xFFFFFFFFFFFFFFFF
+_pack = struct.Struct(">q").pack  # of ~timestamp, the same as `inverted`
+_WITHOUT_VERSION = slice(-VERSION_LENGTH)
+_LAST_FILTERED = slice(FILTERED_LENGTH - 1, FILTERED_LENGTH)  # empty if a key is too short for the Bloom filters
 
 _ROWS = keys.prefix(0, 0)[-2:]
 """Last two bytes of the key prefix of a table's rows. Any other value denotes an index."""
@@ -84,7 +95,7 @@ class VersionedStore:
     """
 
     __slots__ = (
-        "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
+        "_filtered", "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
         "estimate_bytes", "first_live_keys", "layers", "recent", "remote_horizon", "written_since_publish",
     )  # fmt: skip
 
@@ -103,6 +114,7 @@ class VersionedStore:
         self.estimate_bytes: Callable[[int], int]
         self.archived_us = self.remote_horizon = 0
         self._iterator: Any = None
+        self._filtered: Any = None  # a second shared iterator, which skips files by their Bloom filters
         self._iterator_age = 0  # events applied since the iterator was created
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
@@ -114,18 +126,22 @@ class VersionedStore:
             if version[0] <= snapshot:
                 return version[1] or None
             iterator = None
-        if self.layers or snapshot < self.archived_us:
-            version = self.get_version(key, snapshot)
+        if self.layers or snapshot < self.archived_us or key[_LAST_FILTERED]:
+            version = self._stored_version(key, snapshot, version is not None, snapshot < self.archived_us)
             return (version[1] or None) if version is not None else None
         if iterator is None:
             iterator = self._renew()
-        iterator.seek(key + _U64.pack(_MAXIMUM - snapshot))
+        iterator.seek(key + _pack(~snapshot))
         found = iterator.key()
-        if found is None or found[:-8] != key:
+        if found is None or found[_WITHOUT_VERSION] != key:
             if found is None:
-                check(iterator, self.database)
+                return self._get_bounded(key, snapshot)
             return None
         return iterator.value() or None
+
+    def _get_bounded(self, key: bytes, snapshot: int) -> bytes | None:
+        """Read a key at which the shared iterator has given up or failed."""
+        return next((value for _, value in versions_of(self.database, key, snapshot)), None) or None
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of `key` at `snapshot`, or None if absent or deleted, using and filling the row cache.
@@ -195,7 +211,7 @@ class VersionedStore:
         Adjacent keys, as the rows of an index range often are, are reached with next() instead of a seek.
         """
         iterator = self._iterator or self._renew()
-        suffix = _U64.pack(_MAXIMUM - snapshot)
+        suffix = _pack(~snapshot)
         found: list[bytes | None] = []
         steps_left = STEPS_TRIED
         is_at_last = False  # the iterator is at the previous key; from elsewhere, next() may skip the wanted version
@@ -208,17 +224,21 @@ class VersionedStore:
                     steps_left = STEPS_TRIED
                     continue
                 steps_left -= 1
+            elif found and key[_LAST_FILTERED]:  # the keys are scattered or absent
+                found.append(VersionedStore.get(self, key, snapshot))
+                continue
             iterator.seek(key + suffix)
             stored = iterator.key()
             is_at_last = stored is not None and stored[:-8] == key
             if stored is None:
-                check(iterator, self.database)
-            found.append(iterator.value() or None if is_at_last else None)
+                found.append(self._get_bounded(key, snapshot))
+            else:
+                found.append(iterator.value() or None if is_at_last else None)
         return found
 
     def _renew(self) -> Any:
-        iterator = self._iterator = self.database.iter()
-        return iterator
+        self._iterator = self.database.iter(read_opt=LIMITED)
+        return self._iterator
 
     def applied(self, events: Sequence[Event]) -> None:
         """Update the caches for newly applied events, which every later access to `database` must see."""
@@ -235,8 +255,8 @@ class VersionedStore:
             self.release()
 
     def release(self) -> None:
-        """Release the shared iterator, which keeps RocksDB files and memory from being freed."""
-        self._iterator = None
+        """Release the shared iterators, which keep RocksDB files and memory from being freed."""
+        self._iterator = self._filtered = None
         self._iterator_age = 0
 
     @property
@@ -259,8 +279,9 @@ class VersionedStore:
             An object that the worker must keep alive, because freeing it might take a lock.
         """
         self.cache.is_worker = True
-        iterator, self._iterator = self._iterator, None
-        return iterator
+        iterators = self._iterator, self._filtered
+        self.release()
+        return iterators
 
     def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
         """Check whether any of the keys has a version after `snapshot` and no later than `newest`."""
@@ -287,9 +308,18 @@ class VersionedStore:
         version = self.recent.find(key)
         if version is not None and version[0] <= snapshot:
             return version
-        iterator = self.database.iter()
+        return self._stored_version(key, snapshot, version is not None, self.archived_us > 0)
+
+    def _stored_version(self, key: bytes, snapshot: int, is_recent: bool, in_archive: bool) -> tuple[int, bytes] | None:
+        """Return `get_version` from RocksDB. The shared iterators may lack versions of a key that `is_recent`."""
+        if is_recent:
+            self.release()
+        if key[_LAST_FILTERED] and ENABLED.bloom_filters:
+            iterator = self._filtered = self._filtered or self.database.iter(read_opt=FILTERED)
+        else:
+            iterator = self._iterator or self._renew()
         version = newest_version(iterator, self.database, key, snapshot)
-        if version is None and self.archived_us:
+        if version is None and in_archive:
             version = newest_version(iterator, self.database, ARCHIVE_PREFIX + key, snapshot)
         if version is not None and not version[0]:
             committed = self.direct_loads.get(key[: keys.PREFIX_LENGTH])  # None: the direct load has not committed
@@ -335,7 +365,7 @@ class VersionedStore:
     def fresh_iterator(self) -> Any:
         """Return the shared iterator, recreating it if events were applied since its creation."""
         if self._iterator is None or self._iterator_age:
-            self._iterator_age = 0
+            self.release()
             return self._renew()
         return self._iterator
 
@@ -348,11 +378,10 @@ class VersionedStore:
         kind = ReverseScan if reverse else Scan
         if snapshot < self.archived_us:
             # More versions may be archived during the scan.
-            archived = kind(
-                PinnedDatabase(database), ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot
-            )
+            end = ARCHIVE_PREFIX + (high or SENTINEL)
+            archived = kind(PinnedDatabase(database, end), ARCHIVE_PREFIX + low, end, snapshot)
             # If both have a visible version of a key, the one in the main range is newer.
-            current = kind(PinnedDatabase(database), low, high, snapshot)
+            current = kind(PinnedDatabase(database, high or SENTINEL), low, high, snapshot)
             return MergedScan(ArchiveScan(archived), current, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints

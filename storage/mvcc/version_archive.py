@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -29,7 +30,16 @@ from rocksdict import WriteBatch
 from storage import steps
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage, inverted, key_of, stored_between
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    LIMITED,
+    VERSION_LENGTH,
+    check,
+    inverted,
+    stored_between,
+    timestamp_of,
+    versions_of,
+)
 from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
 
 RECORD_KEY = keys.prefix(0, 6)
@@ -75,8 +85,8 @@ def next_versions(
     records: list[bytes] = []  # the record that lists each of them
     high = QUEUE_PREFIX + _U64.pack(max(0, limit))
     done = 0
-    for stored, value in database.items(from_key=record + b"\x00" if record else QUEUE_PREFIX):
-        if stored >= high or done >= keys_max:
+    for stored, value in stored_between(database, record + b"\x00" if record else QUEUE_PREFIX, high):
+        if done >= keys_max:
             break
         suffix = inverted(superseded_at(stored))
         for key in decode_keys(value):
@@ -85,8 +95,6 @@ def next_versions(
                 superseding.append(key + suffix)
                 records.append(stored)
         record = stored
-    else:
-        raise damage(database, record or QUEUE_PREFIX)
     found, count = _find_superseded(database, sorted(superseding))
     if count < len(superseding):  # key order is faster, but only the queue's order allows stopping early
         found, count = _find_superseded(database, superseding)
@@ -110,20 +118,25 @@ def _find_superseded(database: Any, superseding: list[bytes]) -> tuple[dict[byte
         (values by stored key, how many of `superseding` fit in one step).
     """
     found: dict[bytes, bytes] = {}
-    iterator, stored, size = database.iter(), b"", 0
+    iterator, stored, size = database.iter(read_opt=LIMITED), b"", 0
     for count, newer in enumerate(superseding):
         if size >= steps.BYTES_MAX:
             return found, count
         if stored != newer:
             iterator.seek(newer)
-            stored = key_of(iterator, database)
+            if (stored := iterator.key()) is None:
+                check(iterator, database)
         if stored == newer:
             size += len(value := iterator.value())
             if not value:
                 found[stored] = b""
             iterator.next()
-            stored = key_of(iterator, database)
-        if stored[:-VERSION_LENGTH] == newer[:-VERSION_LENGTH]:
+            stored = iterator.key()
+        if stored is None:
+            for older, value in islice(versions_of(database, newer[:-VERSION_LENGTH], timestamp_of(newer) - 1), 1):
+                found[older] = value
+                size += len(value)
+        elif stored[:-VERSION_LENGTH] == newer[:-VERSION_LENGTH]:
             found[stored] = value = iterator.value()
             size += len(value)
     return found, len(superseding)

@@ -20,15 +20,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from rocksdict import ReadOptions
-
 from journal.configuration import Peer
 from journal.errors import CorruptData, NodeFatal
 from journal.remote.client import JournalClient
 from storage import steps
 from storage.base_snapshot import link_now
 from storage.encoding.bounds import NO_KEYS, Bounds
-from storage.encoding.versions import SENTINEL, damage
+from storage.encoding.versions import SENTINEL, damage, read_options
 from storage.erasure import flush_if_open
 from storage.ranges.joining import join_views
 from storage.ranges.range_map import RangeMap
@@ -190,7 +188,7 @@ async def _run(client: JournalClient, view: StorageView, work: Iterable[object])
 
 def _read_all(view: StorageView) -> Iterator[None]:
     """Read every block of the view, so that RocksDB checks it, yielding between steps. Raises DamagedView."""
-    database, options, last = view.written_database(), ReadOptions(), b""
+    database, options, last = view.written_database(), read_options(), b""
     options.fill_cache(False)  # type: ignore[call-arg]  # the stub lacks the argument
     for pairs in steps.split(database.items(read_opt=options), KEYS_PER_STEP):
         last = pairs[-1][0]

@@ -348,6 +348,7 @@ class StorageNode:
             cache_bytes=self._limits.cache_bytes,
             write_buffer_bytes=WRITE_BUFFER_BYTES,
             block_cache=self._block_cache,
+            defers_moves=True,
         )
 
     def _add(self, view: StorageView, *, is_expendable: bool) -> _Replica:

@@ -28,7 +28,7 @@ from storage.catalog.objects import CATALOG_STORAGE_ID, STATISTICS_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import SYSTEM_KEYS
 from storage.encoding.messages import MESSAGES_STORAGE_ID, NOTIFICATIONS_STORAGE_ID
-from storage.encoding.versions import VERSION_LENGTH, inverted, key_of
+from storage.encoding.versions import VERSION_LENGTH, check, inverted, iterator_below
 from storage.mvcc.store import StoredScan, VersionedStore
 from storage.mvcc.table_sizes import TableSizes
 from storage.store import Scan
@@ -96,11 +96,11 @@ def _read_piece(view: StorageView, start: bytes, snapshot: int) -> tuple[list[tu
     if snapshot > view.snapshot or any(layer.holds(_FIRST_SYSTEM_KEY, SYSTEM_KEYS.high) for layer in view.store.layers):
         return [], start  # a large transaction's system keys are the first of its rows to be moved
     database, suffix = view.written_database(), inverted(snapshot)
-    iterator = database.iter()
+    iterator = iterator_below(database, SYSTEM_KEYS.high)
     iterator.seek(start)
     versions: list[tuple[bytes, bytes]] = []
     steps = size = 0
-    while (stored := key_of(iterator, database)) < SYSTEM_KEYS.high:
+    while (stored := iterator.key()) is not None:
         if steps >= PIECE_VERSIONS or size >= PIECE_BYTES:
             return versions, stored
         steps += 1
@@ -118,6 +118,7 @@ def _read_piece(view: StorageView, start: bytes, snapshot: int) -> tuple[list[tu
                 iterator.next()
             else:
                 iterator.seek(key + AFTER_VERSIONS)
+    check(iterator, database)
     return versions, b""
 
 

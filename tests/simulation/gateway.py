@@ -254,4 +254,4 @@ def _flush(view: StorageView) -> None:
     view.flush()
     flushed = _flushed(view)
     shutil.rmtree(flushed, ignore_errors=True)
-    Checkpoint(view.written_database()).create_checkpoint(str(flushed))
+    Checkpoint(view.written_database().raw).create_checkpoint(str(flushed))

@@ -100,6 +100,7 @@ class RealDisks:
 
         with (
             patch.object(view_files, "_options", without_compaction),
+            patch("storage.maintenance.free_space", lambda view: None),
             patch.object(shutil, "disk_usage", lambda path: (DISK_BYTES, 0, DISK_BYTES)),
             patch.multiple(
                 StorageView,

@@ -8,6 +8,7 @@ opened, or was interrupted by a node restart.
 from __future__ import annotations
 
 import asyncio
+import shutil
 from pathlib import Path
 
 import pytest
@@ -17,9 +18,12 @@ from journal.event import LockStrength, Outcome, Proposal, Write
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.comparison import compare
 from storage.encoding import keys
+from storage.maintenance import maintain
 from storage.mvcc import staged_writes
+from storage.store import all_pairs
 from storage.view import StorageView
 from tests.journal.cluster import run, simulated
+from tests.journal.remote.test_client import until
 from tests.journal.simulated import SimulatedDisk
 from tests.storage.replaying import replay
 
@@ -153,6 +157,49 @@ def test_restart_during_a_large_transaction(tmp_path: Path, commits_before: bool
             assert (await replica.submit(Proposal(1, 0, fragments=count))).committed
         found = [view.store.get(key, view.snapshot) for key, _, _ in rows(b"", count=200)]
         assert found == [value for _, value, _ in rows(b"a", count=200)]
+        check(replica, view, tmp_path / "replay")
+        await replica.stop()
+        view.close()
+
+    run(work())
+
+
+def test_a_start_waits_neither_for_the_event_log_nor_for_moves(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Crash after a large event that the storage view has flushed, and two later events that it has not."""
+    disk = SimulatedDisk()
+    monkeypatch.setattr("storage.view.FLUSH_STAGED_BYTES", 40_000)
+    monkeypatch.setattr("storage.maintenance.ARCHIVE_INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr("journal.log.event_log.EventLog.write_some", lambda log: False)
+    monkeypatch.setattr("journal.log.event_log.EventLog.reserve", lambda log, size: True)
+    monkeypatch.setattr("journal.runtime.compaction.LogCompactor.begin", lambda keeper: None)
+    expected = {key: value for key, value, _ in rows(b"a") + rows(b"b", count=60) + rows(b"c", count=1)}
+
+    async def work() -> None:
+        replica, view = await started(disk, tmp_path / "view")
+        monkeypatch.setattr(view, "move", lambda: 0)
+        assert (await replica.propose_large(Proposal(1, 0), [rows(b"a")])).committed
+        await until(lambda: not view.is_flushing_published())
+        assert (await replica.propose_large(Proposal(2, view.snapshot), [rows(b"b", 1, 60)])).committed
+        assert (await replica.submit(Proposal(3, view.snapshot, rows(b"c", 1, 1)))).committed
+        await until(lambda: len([*view.path.glob("MANIFEST*")]) == 1)
+        shutil.copytree(view.path, tmp_path / "crashed")
+        await replica.close("killed")
+        view.close()
+
+        replica = Replica(simulated(disk), SETTINGS)
+        await replica.start(awaits_subscriber=True)
+        view = StorageView(tmp_path / "crashed", defers_moves=True)
+        assert view.frontier.position == 1
+        replica.subscribe(view.apply, 1, view)
+        assert (view.frontier.position, replica.events.position, len(view.store.layers)) == (3, 0, 1)
+        view.close()
+        view = StorageView(tmp_path / "crashed", defers_moves=True)
+        view.stage(9, rows(b"uncommitted", 1, 9))
+        assert dict(all_pairs(view.store.scan(PREFIX, keys.successor(PREFIX), view.snapshot))) == expected
+        view.unstage(9)
+        moving = asyncio.ensure_future(maintain(view, replica.lifetime, int, int, lambda: asyncio.sleep(0, 0)))
+        await until(lambda: not view.store.layers)
+        moving.cancel()
         check(replica, view, tmp_path / "replay")
         await replica.stop()
         view.close()

@@ -23,7 +23,8 @@ from journal.event import Event, Write, WriteKind
 from storage.cache import column_pages, index_pages, read_cache, recent_writes, row_pages, tombstone_skip
 from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
-from storage.mvcc import logical_sizes, scans, sorted_loads, staged_writes
+from storage.encoding.versions import read_options
+from storage.mvcc import logical_sizes, scans, sorted_loads, staged_writes, version_archive
 from storage.mvcc import store as mvcc
 from storage.store import Scan
 from storage.view import StorageView
@@ -32,7 +33,7 @@ from tests.tiers import seeds
 
 TABLES = [keys.prefix(1000, 0), keys.prefix(1001, 0)]
 PLACES = [*TABLES, keys.prefix(1001, 1)]
-GROUPS = [place + bytes([group]) for place in PLACES for group in (1, 2)]
+GROUPS = [place + group for place in PLACES for group in (b"\1", b"\2" * 15)]  # long keys use the Bloom filters
 KEYS = [group + bytes([number]) for group in GROUPS for number in range(5)]
 
 TINY = (
@@ -41,7 +42,8 @@ TINY = (
     (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (staged_writes, "ROWS_PER_STEP", 2),
     (row_pages, "ROWS_MIN", 0),
     (mvcc, "NEAR_ROWS", 3), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2),
-    (logical_sizes, "KEYS_PER_STEP", 1),
+    (logical_sizes, "KEYS_PER_STEP", 1), (mvcc, "FILTERED", read_options(skipped_max=2, uses_filters=True)),
+    *[(module, "LIMITED", read_options(skipped_max=2)) for module in (mvcc, scans, version_archive)],
 )  # fmt: skip
 
 
@@ -106,6 +108,8 @@ class History:
             view.collect(oldest - chance.choice([0, 50]), keys_max=chance.choice([1, 100]))
         if chance.random() < 0.2:
             view.prepare_fork()
+        if chance.random() < 0.02:
+            view.flush()
         self.ahead.step(view.snapshot)
 
     def read(self) -> None:

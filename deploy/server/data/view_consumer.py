@@ -212,6 +212,7 @@ class ViewConsumer:
             cache_bytes=self._cache_bytes,
             write_buffer_bytes=self._write_buffer_bytes,
             later=later,
+            defers_moves=self._bounds == ALL_KEYS,
         )
 
     def close(self) -> None:
@@ -241,6 +242,7 @@ class ViewConsumer:
         if position > log_position and is_member:
             logger.warning("the storage view is at position %d, ahead of the journal's %d", position, log_position)
             await _subscribe(replica, ViewAheadOfLog(self.view), log_position)
+            replica.machine.held_position = position
             return 0
         if not replica.events.first_position - 1 <= position <= log_position:
             self._renew(replica.events.first_position, log_position)

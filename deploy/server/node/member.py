@@ -29,6 +29,7 @@ from deploy.server.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, 
 from deploy.server.monitoring.status import NodeStatus, utc_text
 from deploy.server.node.context import HOUR_US, naming
 from deploy.server.node.journal_part import CLUSTER_STATUS, JournalPart
+from deploy.server.node.memory import window_keys_max
 from deploy.server.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.callbacks import result_of
@@ -95,7 +96,7 @@ class Member(JournalPart):
         self.lifetime = replica.lifetime
         view_opened = time.perf_counter()
         with naming("peer_port", config.node.peer_address[1]):
-            await replica.start()
+            await replica.start(awaits_subscriber=following is not None)
         journal_opened = time.perf_counter()
         closing.push_async_callback(replica.stop)
         replica.check_space()
@@ -104,6 +105,10 @@ class Member(JournalPart):
         if following is not None:
             replayed = await following.follow(replica, is_member=bool(config.node.members))
             self.view = following.view
+            replica.proposer.is_view_flushing = self.view.is_flushing_published
+        if not config.node.members:  # their sessions are gone, and on a quiet node they would never expire
+            for staged in [*replica.machine.staging.transactions()]:
+                replica.proposer.abandon(staged.txid)
         view_current = time.perf_counter()
         self.retention = self._retention()
         if self.view is not None:
@@ -316,6 +321,7 @@ def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:
         has_tables=config.node.has_all_tables,
         has_gateway=config.node.runs_sql,
         window_us=config.limits.conflict_window_seconds * 1_000_000,
+        window_keys_max=window_keys_max(config.limits),
         transaction_bytes_max=config.limits.transaction_bytes_max,
         staged_bytes_max=2 * config.limits.transaction_bytes_max,
         raft_segment_bytes=segment_bytes,

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from deploy.server.config import ConfigError, LimitSettings
+from journal.settings import KEYS_MAX_DEFAULT
 from journal.system import anonymous_bytes, host_memory_bytes, malloc_trim, own_memory_gauge, private_bytes
 
 logger = logging.getLogger(__name__)
@@ -41,6 +42,11 @@ REPORTED_SECONDS = 600.0
 
 Relieve = Callable[[int, dict[int, int]], int]
 """Given the excess and each forked worker's bytes by process ID, ends work and returns the number of ended items."""
+
+
+def window_keys_max(limits: LimitSettings) -> int:
+    """Return how many keys of the conflict window may stay in memory. The number shrinks below 2 GiB."""
+    return min(KEYS_MAX_DEFAULT * limits.memory_bytes // (2 << 30), KEYS_MAX_DEFAULT) or KEYS_MAX_DEFAULT
 
 
 def with_memory_shares(limits: LimitSettings, processes: int = 1) -> LimitSettings:

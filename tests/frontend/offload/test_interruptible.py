@@ -49,8 +49,8 @@ class WatchedDatabase:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._database, name)
 
-    def iter(self) -> WatchedIterator:
-        return WatchedIterator(self._database.iter(), self.undivided)
+    def iter(self, **options: Any) -> WatchedIterator:
+        return WatchedIterator(self._database.iter(**options), self.undivided)
 
 
 def test_a_statement_is_not_preempted_while_it_uses_the_shared_iterator(tmp_path: Path) -> None:

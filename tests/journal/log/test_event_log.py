@@ -234,7 +234,7 @@ def test_reserve_does_not_wait_for_a_whole_large_event() -> None:
     disk = SimulatedDisk()
     log = opened(disk)
     parts = [event(1, 200, part=part, more=part < 99) for part in range(100)]
-    log.append_parts_later(1, ((each, encode_writes(each.writes)) for each in parts))
+    log.append_parts_later(1, parts[0].position, lambda: ((each, encode_writes(each.writes)) for each in parts))
     while log.reserve(400) and log.open_part == 0:
         pass
     assert log.open_part == 1  # the segment was full, so one part was written

@@ -158,7 +158,7 @@ class Ranges:
     def half(self, view: StorageView, bounds: Bounds) -> StorageView:
         """Trim a checkpoint of the view, which may crash and start again at any step."""
         view.flush()
-        Checkpoint(view.written_database()).create_checkpoint(str(path := self.new_path()))
+        Checkpoint(view.written_database().raw).create_checkpoint(str(path := self.new_path()))
         half = small_view(path, bounds, defers_moves=True)
         crash_at = self.random.randrange(12)
         for step, _ in enumerate(half.trim(*bounds)):
@@ -227,7 +227,7 @@ def test_a_joined_view_has_the_earlier_erasure_and_counts_an_incomplete_event_on
     first = event(2, [(key, b"newer", UPDATE) for key, _, _ in rows[2:8]], more=True)
     for view, erased in zip(views, (9, 4), strict=True):
         view.apply([ddl(1, [table_write(20000, 1000), *rows]), first])
-        view.written_database()[ERASED_KEY] = erased.to_bytes(8)
+        view.written_database().raw[ERASED_KEY] = erased.to_bytes(8)
     with pytest.raises(ValueError, match="cannot be joined"):
         next(joining.join_views(views[0], views[0]))
     for _ in joining.join_views(*views):

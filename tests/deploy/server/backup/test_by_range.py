@@ -123,7 +123,7 @@ class Cluster:
         with closing(StorageView(path, bounds=bounds)) as view:
             for stored, value in list(contents(view)):
                 if peer.name in self.wrong and value.endswith(b"item 1"):
-                    view.written_database()[stored] = value.replace(b"item 1", b"itex 1")
+                    view.written_database().raw[stored] = value.replace(b"item 1", b"itex 1")
 
 
 @pytest.fixture(scope="module")

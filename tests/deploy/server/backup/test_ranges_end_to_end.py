@@ -214,7 +214,7 @@ def flip_a_row(directory: Path) -> Path:
             rows = Bounds(keys.prefix(table.storage, 0), keys.prefix(table.storage, 1))
             for stored, value in contents(view, bounds=rows):
                 if b"code 1501" in value:
-                    view.written_database()[stored] = value.replace(b"code 1501", b"code 1051")
+                    view.written_database().raw[stored] = value.replace(b"code 1501", b"code 1051")
                     return path
     raise AssertionError("no range has the row")
 
