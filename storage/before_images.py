@@ -72,6 +72,7 @@ class BeforeImages:
 
     def __init__(self, view: StorageView) -> None:
         ITERATOR_OWNERS.add(self)
+        view.readers.add(self)
         self.upcoming: Upcoming = tuple  # a local read gains nothing from it
         self._view = view
         self._iterator: Any = None

@@ -76,7 +76,7 @@ async def maintain(
 def free_space(view: StorageView) -> None:
     """Start the flush and the compactions that recent deletions call for, as far as the disk has room for them."""
     files, deleted = view.files, view.layers.deleted
-    view.store.release()  # on a node without writes, its iterators would keep replaced files forever
+    view.release_iterators()
     if view.is_closed or not deleted.end_round() or files.is_compacting or view.is_behind:
         return
     room_bytes = shutil.disk_usage(view.path).free - 2 * files.memtable_bytes

@@ -38,6 +38,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 import msgspec
 from rocksdict import Cache, WriteBatch
@@ -178,6 +179,7 @@ class StorageView:
         self._joiner = ChunkAssembler()
         self.derivations: dict[int, Derivation] = {}
         self._replayed: Derivation | None = None  # of the event whose parts are being applied
+        self.readers: WeakSet[Any] = WeakSet()  # they keep an iterator between reads, until their `release`
         self.is_within_event = False  # some parts of a large event have been applied, but not the last
         self.observers: tuple[Callable[[Sequence[Event]], None], ...] = ()
         try:
@@ -539,6 +541,11 @@ class StorageView:
         yield from trim_queue(database, bounds)
 
     # ── forking and flushing ───────────────────────────────────────────────────────────────────────────────────────
+
+    def release_iterators(self) -> None:
+        """Release the iterators that are kept between reads. Without writes, they would hold replaced files forever."""
+        for reader in (self.store, *self.readers):
+            reader.release()
 
     def prepare_fork(self) -> ForkPin:
         """Write the buffered events, which a worker could not do, and pin the result. Call it just before a fork."""

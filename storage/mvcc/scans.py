@@ -126,7 +126,7 @@ class Scan:
         high, suffix, last, stored = self._high, self._suffix, self._last, self._reached
         found: list[tuple[bytes, bytes]] = []
         append = found.append
-        skipped = deleted = 0
+        skipped = deleted = missing = 0
         self.done = True
         for stored, value in self._items:
             if stored >= high:
@@ -160,14 +160,14 @@ class Scan:
         else:
             if self._items is not _END:  # a run of deleted keys, or an error, which the next iterator reports
                 self._database = PinnedDatabase(self._database, high)
-                self._items, self.done = self._database.items(stored), False
+                self._items, missing = self._database.items(stored), max(limit - len(found), 1)
         self._last, self._reached = last, stored
         if self._first_live_keys is not None:
             if deleted or self._low in self._first_live_keys.starts:
                 self._first_live_keys.note(self._low, found[0][0] if found else last, self._snapshot, deleted)
             if found:
                 self._first_live_keys = None
-        return found
+        return found + self.fetch(missing) if missing else found
 
 
 class ReverseScan:

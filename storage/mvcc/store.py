@@ -141,6 +141,8 @@ class VersionedStore:
 
     def _get_bounded(self, key: bytes, snapshot: int) -> bytes | None:
         """Read a key at which the shared iterator has given up or failed."""
+        if self._iterator_age:
+            self.release()  # it also steps over the keys that were written after its creation
         return next((value for _, value in versions_of(self.database, key, snapshot)), None) or None
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:

@@ -285,6 +285,7 @@ def _all_on_afterwards() -> Iterator[None]:
 
 def test_every_switch_is_tested() -> None:
     tested_separately = ["tombstone_skip", "measured_costs", "forking", "password_cache", "shared_position"]
+    tested_separately.append("bloom_filters")  # It needs flushed files; see tests/storage/test_size_and_age.py.
     tested_separately.append("storage_pushdown")  # It needs a gateway; see tests/cluster/test_pushdown.py.
     tested_separately += ["feed_shares", "feed_relays"]  # on a cluster, in tests/simulation/test_scale_out.py
     tested_separately.append("lock_leases")  # It needs a region; see tests/cluster/test_lock_leases.py.

@@ -185,6 +185,8 @@ def test_space_returns_without_further_writes(view: StorageView, way: str) -> No
     if "abort" in way:
         view.stage(9, rows)
     assert sum(settled_files(view).values()) > 1_100_000
+    idle_stream = BeforeImages(view)
+    assert idle_stream.get(key(0, OTHER), view.snapshot + 1)
     if way == "delete":
         commit(view, [each for each, _, _ in rows], b"")
         archive(view)
@@ -195,6 +197,7 @@ def test_space_returns_without_further_writes(view: StorageView, way: str) -> No
         view.apply([catalog_event(3, None if way == "drop" else table_record(storage=1003))])
     collect(view)
     assert 100_000 < sum(settled_files(view).values()) < 150_000
+    asyncio.run(until(lambda: len([*view.path.glob("*.sst")]) == len(view.written_database().live_files())))
 
 
 def test_a_small_deletion_rewrites_no_file(view: StorageView) -> None:
