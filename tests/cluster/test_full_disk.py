@@ -287,14 +287,12 @@ def test_leader_of_three(new_node: NewNode, tmp_path: Path) -> None:
 
         def has_paused() -> bool:
             load.write(connection)
-            return "stopped following" in status_of(leader).waiting_for
+            status = status_of(leader)
+            is_behind = status.journal_position + 20 <= status_of(second).journal_position
+            return is_behind and "stopped following" in status.waiting_for
 
-        for _ in range(2):  # It can resume once, on the space of the ballast file that it deletes.
-            wait_for(has_paused, leader)
-            for _ in range(20):
-                load.write(connection)
+        wait_for(has_paused, leader)  # It can resume once, on the space of the ballast file that it deletes.
     assert not status_of(leader).leader
-    assert status_of(leader).journal_position < status_of(second).journal_position
     assert status_of(second).ready
     assert any("The disk of n1 is full" in each for each in status_of(second).problems)
     other.unlink()
