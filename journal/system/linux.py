@@ -164,11 +164,12 @@ def own_memory_gauge() -> Callable[[], int]:
 
 
 def host_memory_bytes(root: Path = Path("/")) -> int:
-    """Return the host's memory, or the limit of this process's control group (version 2) if that is lower."""
+    """Return the host's memory, or the limit of this process's control group if that is lower."""
     limits = [_PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")]
-    if found := re.search(r"^0::/(.*)$", _read(root / "proc/self/cgroup"), re.MULTILINE):
-        for group in (Path(found[1]), *Path(found[1]).parents):
-            text = _read(root / "sys/fs/cgroup" / group / "memory.max").strip()
+    for controller, path in re.findall(r"^\d+:(memory|):/(.*)$", _read(root / "proc/self/cgroup"), re.MULTILINE):
+        name = "memory.limit_in_bytes" if controller else "memory.max"  # version 1 or 2
+        for group in (Path(path), *Path(path).parents):
+            text = _read(root / "sys/fs/cgroup" / controller / group / name).strip()
             limits += [int(text)] if text.isdigit() else []
     return min(limits)
 

@@ -42,11 +42,17 @@ def test_defaults_shrink_with_the_limit_and_other_values_stay() -> None:
         with_memory_shares(LimitSettings(memory_bytes=512))
 
 
-def test_the_lowest_control_group_limit_counts(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("line", "place", "file", "unlimited"),
+    [("0:", ".", "memory.max", "max"), ("4:memory", "memory", "memory.limit_in_bytes", "9223372036854771712")],
+)
+def test_the_lowest_control_group_limit_counts(
+    tmp_path: Path, line: str, place: str, file: str, unlimited: str
+) -> None:
     files = {
-        "proc/self/cgroup": "0::/system.slice/boreal.service\n",
-        "sys/fs/cgroup/system.slice/memory.max": f"{300 * MIB}\n",
-        "sys/fs/cgroup/system.slice/boreal.service/memory.max": "max\n",
+        "proc/self/cgroup": f"1:cpu:/\n{line}:/system.slice/boreal.service\n",
+        f"sys/fs/cgroup/{place}/system.slice/{file}": f"{300 * MIB}\n",
+        f"sys/fs/cgroup/{place}/system.slice/boreal.service/{file}": f"{unlimited}\n",
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
