@@ -1,11 +1,12 @@
-"""Runs a steady mixed load for hours, and shows whether a node's memory, file descriptors and latency level off.
+"""Runs a steady mixed load for hours, and shows whether a node's CPU time, memory and disk space level off.
 
-    python -m loadtest.endurance run --minutes 120 --samples samples.jsonl
+    python -m loadtest.endurance run --minutes 90 --samples samples.jsonl
     python -m loadtest.endurance report samples.jsonl --chart endurance.svg
 
-The load has a fixed rate: short transactions, statements that are never repeated, long queries, DDL, connections that
-come and go, a CDC consumer and a continuous backup. The tables are larger than the caches. Retention is short, so that
-old versions and events are being removed for most of the run. Any error of a client ends the run.
+The load has a fixed rate: short transactions, a queue, a counter, rows of 50 kB, statements that are never repeated,
+long queries, DDL, connections that come and go, a CDC consumer and a continuous backup. The tables are larger than the
+caches. Retention is short, so that old versions and events are being removed for most of the run. Any error of a client
+ends the run.
 """
 
 from __future__ import annotations
@@ -30,26 +31,33 @@ import psycopg
 
 from loadtest.compare import boreal_server
 from loadtest.cpu_time import cpu_time_seconds
-from loadtest.single_node import memory_bytes
+from loadtest.single_node import directory_bytes, memory_bytes
 from loadtest.target import Target, foreign_environment
 
 Connection = psycopg.Connection[Any]
 
 ROWS = 300_000
 SAMPLE_SECONDS = 60.0
-GROWTH_MAX = {"memory_mib": 1.03, "backup_memory_mib": 1.10, "descriptors": 1.15, "cpu_ms_per_second": 1.15}
+DOCUMENTS = 100
+GROWTH_MAX = {"memory_mib": 1.03, "backup_memory_mib": 1.10, "descriptors": 1.15, "cpu_ms": 1.15, "disk_mib": 1.15}
 """The largest ratio between the medians of the last and the third quarter that counts as level."""
 CHARTS = (
     ("resident memory, MiB", {"memory_mib": "node", "backup_memory_mib": "backup"}),
     ("file descriptors", {"descriptors": "node"}),
     ("transaction latency, ms", {"median_ms": "median", "p99_ms": "99th percentile"}),
-    ("CPU time, ms per second", {"cpu_ms_per_second": "node"}),
+    ("CPU time per transaction, ms", {"cpu_ms": "node"}),
+    ("data directory, MiB", {"disk_mib": "node"}),
+    ("transactions per minute", {"transactions": "all clients"}),
 )
 SCHEMA = f"""
     CREATE TABLE account (id int PRIMARY KEY, branch int NOT NULL, balance bigint NOT NULL, profile jsonb, note text);
     INSERT INTO account SELECT g, g / 100, 0, jsonb_build_object('n', g), repeat(md5(g::text), 12)
         FROM generate_series(1, {ROWS}) g;
     CREATE INDEX ON account (branch);
+    CREATE TABLE counter (id int PRIMARY KEY, hits bigint NOT NULL);
+    INSERT INTO counter VALUES (1, 0);
+    CREATE TABLE document (id int PRIMARY KEY, views int NOT NULL DEFAULT 0, body jsonb);
+    INSERT INTO document (id) SELECT generate_series(1, {DOCUMENTS});
     CREATE TABLE job (id bigserial PRIMARY KEY, account int REFERENCES account, made_at timestamptz DEFAULT now())
 """
 
@@ -60,7 +68,7 @@ class Load:
     def __init__(self, target: Target, url: str) -> None:
         self.stopped = Event()
         self.latencies_ms: list[float] = []
-        self.changes = 0
+        self.changes = self.steps = 0
         self._target = target
         self._url = url
         self._cursor = ""
@@ -76,6 +84,7 @@ class Load:
             due = time.monotonic()
             while not self.stopped.wait(max(0.0, due - time.monotonic())):
                 step(connection)
+                self.steps += 1
                 due = max(due + interval_seconds, time.monotonic() - 1)
 
     def transaction(self, connection: Connection) -> None:
@@ -92,6 +101,19 @@ class Load:
         connection.execute(
             "DELETE FROM job WHERE id IN (SELECT id FROM job ORDER BY id LIMIT 50 FOR UPDATE SKIP LOCKED)"
         )
+
+    def count(self, connection: Connection) -> None:
+        """Update the same row again."""
+        connection.execute("UPDATE counter SET hits = hits + 1 WHERE id = 1")
+
+    def view_document(self, connection: Connection) -> None:
+        """Change an integer in a large row."""
+        connection.execute("UPDATE document SET views = views + 1 WHERE id = %s", (random.randint(1, DOCUMENTS),))
+
+    def edit_document(self, connection: Connection) -> None:
+        """Replace a jsonb value of 50 kB."""
+        body = json.dumps({f"field {number}": random.randbytes(250).hex() for number in range(100)})
+        connection.execute("UPDATE document SET body = %s WHERE id = %s", (body, random.randint(1, DOCUMENTS)))
 
     def new_statement(self, connection: Connection) -> None:
         """Run a statement whose text has not been seen before."""
@@ -148,22 +170,23 @@ def run(minutes: float, memory_mib: int, samples: Path) -> None:
             command += ["--data", str(data)]
             with subprocess.Popen(command, env=foreign_environment(), stdout=subprocess.DEVNULL) as backup:
                 try:
-                    _sample(load, target.process, backup.pid, minutes, samples)
+                    _sample(load, target.process, backup.pid, data, minutes, samples)
                 finally:
                     backup.terminate()
 
 
-def _sample(load: Load, node: int, backup: int, minutes: float, samples: Path) -> None:
+def _sample(load: Load, node: int, backup: int, data: Path, minutes: float, samples: Path) -> None:
     clients: list[tuple[Callable[[Connection], None], float]] = [  # (step, seconds between two steps)
         (load.transaction, 0.1), (load.transaction, 0.1), (load.take_jobs, 1.0), (load.new_statement, 0.5),
         (load.report, 60.0), (load.change_schema, 10.0), (load.visit, 1.0), (load.follow, 0.0),
+        (load.count, 0.1), (load.view_document, 0.1), (load.edit_document, 0.5),
     ]  # fmt: skip
     with ThreadPoolExecutor(len(clients)) as threads, samples.open("w") as file:
         running = [threads.submit(load.repeat, *each) for each in clients]
         began = time.monotonic()
         try:
-            while (now := time.monotonic()) - began < 60 * minutes:
-                cpu_seconds, load.changes, load.latencies_ms = cpu_time_seconds(node), 0, []
+            while time.monotonic() - began < 60 * minutes:
+                cpu_seconds, load.changes, load.steps, load.latencies_ms = cpu_time_seconds(node), 0, 0, []
                 for failed in wait(running, SAMPLE_SECONDS, FIRST_EXCEPTION).done:
                     failed.result()
                 sample = {
@@ -173,8 +196,9 @@ def _sample(load: Load, node: int, backup: int, minutes: float, samples: Path) -
                     "descriptors": len([*Path(f"/proc/{node}/fd").iterdir()]),
                     "median_ms": statistics.median(load.latencies_ms),
                     "p99_ms": statistics.quantiles(load.latencies_ms, n=100)[-1],
-                    "cpu_ms_per_second": 1000 * (cpu_time_seconds(node) - cpu_seconds) / (time.monotonic() - now),
-                    "transactions": len(load.latencies_ms),
+                    "cpu_ms": 1000 * (cpu_time_seconds(node) - cpu_seconds) / load.steps,
+                    "transactions": load.steps,
+                    "disk_mib": directory_bytes(data) / 2**20,
                     "changes": load.changes,
                 }
                 print(json.dumps({name: round(value, 2) for name, value in sample.items()}), file=file, flush=True)
@@ -188,11 +212,12 @@ def report(samples: list[dict[str, float]]) -> bool:
     Latency is printed but not judged, because it depends on the machine's other work. CPU time is judged instead.
     """
     is_level, size = True, len(samples) // 4
+    print(f"{'quarter':20}{1:10}{2:10}{3:10}{4:10}")
     for name in [name for _, lines in CHARTS for name in lines]:
         medians = [statistics.median(each[name] for each in samples[at * size :][:size]) for at in range(4)]
         grows = name in GROWTH_MAX and medians[3] > GROWTH_MAX[name] * medians[2]
         is_level &= not grows
-        print(f"{name:20}{''.join(f'{each:10.1f}' for each in medians)}{'  still growing' if grows else ''}")
+        print(f"{name:20}{''.join(f'{each:10.2f}' for each in medians)}{'  still growing' if grows else ''}")
     return is_level
 
 
@@ -204,9 +229,9 @@ def draw(samples: list[dict[str, float]], path: Path) -> None:
     from loadtest.report.charts import STYLE
 
     with matplotlib.rc_context({**STYLE, "ytick.color": STYLE["xtick.color"]}):
-        figure = Figure(figsize=(8, 4.6), layout="constrained")
+        figure = Figure(figsize=(8, 6.6), layout="constrained")
         for place, (title, lines) in enumerate(CHARTS, 1):
-            axes = figure.add_subplot(2, 2, place, title=title, xlabel="minutes")
+            axes = figure.add_subplot(3, 2, place, title=title, xlabel="minutes")
             for name, label in lines.items():
                 axes.plot([each["minute"] for each in samples], [each[name] for each in samples], label=label)
             axes.set_ylim(bottom=0)
@@ -220,18 +245,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(dest="command", required=True)
     running, reporting = commands.add_parser("run"), commands.add_parser("report")
-    running.add_argument("--minutes", type=float, default=120)
+    running.add_argument("--minutes", type=float, default=90)
     running.add_argument("--memory-mib", type=int, default=512, help="the node's memory_bytes")
     running.add_argument("--samples", type=Path, default=Path("samples.jsonl"))
     reporting.add_argument("samples", type=Path)
-    reporting.add_argument("--chart", type=Path)
+    for command in (running, reporting):
+        command.add_argument("--chart", type=Path)
     options = parser.parse_args()
     if options.command == "run":
         run(options.minutes, options.memory_mib, options.samples)
     samples = [json.loads(line) for line in options.samples.read_text().splitlines()]
     if len(samples) < 4:
         raise SystemExit("a report needs at least four minutes of samples")
-    if getattr(options, "chart", None):
+    if options.chart:
         draw(samples, options.chart)
     sys.exit(0 if report(samples) else 1)
 

@@ -21,6 +21,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import os
 import random
 import re
 import statistics
@@ -63,6 +64,17 @@ def memory_bytes(process: int, field: str) -> int:
         if line.startswith(field):
             return int(line.split()[1]) * 1024
     raise RuntimeError(f"no {field} for process {process}")
+
+
+def directory_bytes(directory: Path) -> int:
+    """Return the disk space of the files below a running server's directory. Hard links count once."""
+    blocks: dict[int, int] = {}
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):  # the server has just deleted it
+                status = Path(folder, name).stat()
+                blocks[status.st_ino] = status.st_blocks
+    return 512 * sum(blocks.values())
 
 
 def total_memory_mib(target: Target) -> float:

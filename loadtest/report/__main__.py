@@ -5,8 +5,8 @@ python -m loadtest.report --quick --output DIR   a smoke test with tiny data set
 python -m loadtest.report --render               rewrite the page and the charts from the saved results
 python -m loadtest.report --only SECTION ...     measure these sections, and keep the others
 
-The sections of `commands.py` and `regions` are measured only with `--only`, because two of them need root and one
-installs Wagtail. A whole run keeps them.
+The sections of `commands.py` and `regions` are measured only with `--only`, because some take hours, need root or
+install Wagtail. A whole run keeps them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The sections of the benchmark page that compare Boreal with itself. Each shows the output of one command."""
+"""The sections of the benchmark page that each show the output of one command."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from loadtest.builds import ROOT
 
 
 class Command(NamedTuple):
-    """A section's title and description, and the arguments of `python -m`."""
+    """A section's title and description, the arguments of `python -m`, and the chart that it draws, if any."""
 
     title: str
     arguments: str
     description: str
+    chart: str = ""
 
     def run(self) -> str:
         """Return the command's output, which ends with its exit status if it has failed or missed its aim."""
@@ -24,6 +25,23 @@ class Command(NamedTuple):
 
 
 COMMANDS = {
+    "size": Command(
+        "A table larger than memory",
+        "loadtest.size",
+        "The table has 10 GB of rows that do not compress, a random primary key, a unique index and a plain one. A "
+        "cgroup limits each server, its file cache and the client to 1 GiB. Another session inserts a row and updates "
+        "one five times a second, without retries. CPU time includes that session and background work. The server is "
+        "killed right after the backfill's COMMIT. These are single runs.",
+    ),
+    "endurance": Command(
+        "Ninety minutes of churn",
+        "loadtest.endurance run --samples build/endurance.jsonl --chart docs/reference/benchmarks/endurance.svg",
+        "A node with 512 MiB keeps old row versions for 15 minutes and its journal for 20. Clients work at a fixed "
+        "rate on a queue, a counter, rows of 50 kB and a table of 300,000 rows. There are also long queries, DDL, "
+        "short connections, a CDC consumer and a continuous backup, and the CPU time includes the node's work for all "
+        "of them. The figures are the medians of each quarter of the run.",
+        "endurance.svg",
+    ),
     "round-trips": Command(
         "Round trips between regions",
         "loadtest.regions round-trips",

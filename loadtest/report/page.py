@@ -122,6 +122,8 @@ def render(results: Results) -> str:
     for name, command in COMMANDS.items():
         if name in results.outputs:
             blocks += [f"## {command.title}", _paragraph(command.description), *_origin(name, results)]
+            if command.chart:
+                blocks.append(f"![{command.title}: charts of the figures below](benchmarks/{command.chart})")
             blocks.append(f"```text\n$ python -m {command.arguments}\n{results.outputs[name]}```")
     return "\n\n".join(blocks) + "\n"
 

@@ -1,4 +1,4 @@
-"""CPU quotas that let one process stand for one slow host. They need root, and cgroups of version 1 or 2."""
+"""CPU and memory quotas that let a process stand for a small host. They need root, and cgroups of version 1 or 2."""
 
 from __future__ import annotations
 
@@ -29,10 +29,7 @@ def limited(cores: Mapping[int, float | None]) -> Iterator[None]:
     root = _ROOT if is_v2 else _ROOT / "cpu"
     parent = root / f"boreal-scale-{os.getpid()}-{next(_numbers)}"
     with ExitStack() as stack:
-        try:
-            parent.mkdir()
-        except OSError as error:
-            raise SystemExit(f"cannot create a cgroup ({error}); run this benchmark as root") from None
+        _create(parent)
         stack.callback(parent.rmdir)
         if is_v2:
             _write(root, {"cgroup.subtree_control": "+cpu"})
@@ -40,7 +37,7 @@ def limited(cores: Mapping[int, float | None]) -> Iterator[None]:
         for process, share in cores.items():
             group = parent / str(process)
             group.mkdir()
-            stack.callback(_dissolve, group, root / _cgroup_of(process, is_v2=is_v2))
+            stack.callback(_dissolve, group, root / _cgroup_of(process, "" if is_v2 else "cpu"))
             if share is not None:
                 quota_us = round(share * PERIOD_US)
                 v1 = {"cpu.cfs_period_us": PERIOD_US, "cpu.cfs_quota_us": quota_us}
@@ -49,15 +46,41 @@ def limited(cores: Mapping[int, float | None]) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def limited_memory(limit_bytes: int) -> Iterator[None]:
+    """Limit the memory and the file cache of this process and its future children together.
+
+    Raises:
+        SystemExit: This user cannot create cgroups.
+    """
+    is_v2, process = (_ROOT / "cgroup.controllers").exists(), os.getpid()
+    controller = "" if is_v2 else "memory"
+    former = _ROOT / controller / _cgroup_of(process, controller)
+    # In version 2, a cgroup that has processes cannot pass controllers to children.
+    _create(group := (_ROOT if is_v2 else former) / f"boreal-memory-{process}")
+    try:
+        _write(group, {"memory.max" if is_v2 else "memory.limit_in_bytes": limit_bytes, "cgroup.procs": process})
+        yield
+    finally:
+        _dissolve(group, former)
+
+
+def _create(group: Path) -> None:
+    try:
+        group.mkdir()
+    except OSError as error:
+        raise SystemExit(f"cannot create a cgroup ({error}); run this benchmark as root") from None
+
+
 def _write(group: Path, values: Mapping[str, object]) -> None:
     for name, value in values.items():
         (group / name).write_text(str(value))
 
 
-def _cgroup_of(process: int, *, is_v2: bool) -> str:
-    """Return the process's cgroup in the hierarchy of the CPU controller, as a relative path."""
+def _cgroup_of(process: int, controller: str) -> str:
+    """Return the process's cgroup in the hierarchy of a controller ("" in version 2), as a relative path."""
     lines = (line.split(":", 2) for line in Path(f"/proc/{process}/cgroup").read_text().splitlines())
-    return next(path for _, controllers, path in lines if ("" if is_v2 else "cpu") in controllers.split(","))[1:]
+    return next(path for _, controllers, path in lines if controller in controllers.split(","))[1:]
 
 
 def _dissolve(group: Path, former: Path) -> None:

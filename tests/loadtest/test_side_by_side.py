@@ -59,6 +59,14 @@ def test_figures(tmp_path: Path) -> None:
 
 @pytest.mark.release
 @pytest.mark.xdist_group("side_by_side")
+def test_size() -> None:
+    """The script itself fails if a statement fails or the totals are wrong."""
+    output = run("loadtest.size", "--gigabytes", "0.005", "--memory-mib", "0")
+    assert output.count("concurrent transactions committed") == 2
+
+
+@pytest.mark.release
+@pytest.mark.xdist_group("side_by_side")
 def test_applications(tmp_path: Path) -> None:
     """The script itself fails if the servers return different results."""
     output = run("loadtest.applications", "--orders", "3000", "--rounds", "1", "--json", str(tmp_path / "times"))
