@@ -11,7 +11,7 @@ format version. The first two bytes of every Raft entry are its kind and version
 A *write* is the plain tuple (key, value, kind). The key is the storage view's key without the timestamp: 4 bytes of
 relation storage id (big endian), 2 bytes of index id, then the encoded columns. The value is the post-image, or b"" for
 a tombstone. The kind is a `WriteKind`, which determines how the adjudicator checks the key. A *lock* is (key,
-`LockStrength`).
+`LockStrength`). The post-image of an update may leave out large values (`storage.encoding.large_values`).
 
 A transaction that does not fit in one batch (`Block`) is sent as `Fragment`s, followed by a `Proposal` whose
 `fragments` field counts them. Its event is published in parts: several `Event`s with the same position and timestamp,

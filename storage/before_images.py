@@ -21,6 +21,7 @@ from typing import Any, Protocol, cast
 
 from journal.event import Event
 from storage.encoding.keys import PREFIX_LENGTH
+from storage.encoding.large_values import MARK
 from storage.encoding.versions import check, inverted
 from storage.fork_pin import ITERATOR_OWNERS
 from storage.view import StorageView
@@ -86,12 +87,12 @@ class BeforeImages:
             HistoryRemoved: The version may have been garbage-collected.
         """
         value = self._written.get(key)
-        if value is not None:
+        if value is not None and value < MARK:
             return value or None
         view = self._view
         if commit_ts <= view.horizon:
             raise HistoryRemoved(view.horizon)
-        if view.store.layers or commit_ts <= view.store.archived_us:
+        if value or view.store.layers or commit_ts <= view.store.archived_us:
             return view.store.get(key, commit_ts - 1)
         if self._iterator is None:
             self._iterator = view.written_database().iter()
@@ -102,8 +103,7 @@ class BeforeImages:
             if found is None:
                 check(iterator, view.written_database())
             return None
-        value = iterator.value()
-        return value or None
+        return view.store.whole(key, iterator.value(), commit_ts - 1) or None
 
     def advance_past(self, event: Event) -> None:
         """Record that the consumer has finished with `event`, so that later lookups see its writes."""

@@ -30,8 +30,15 @@ def contents(
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield (key with version suffix, value) for every version within `bounds` up to `snapshot`, in key order.
 
-    Used for verification. `snapshot` defaults to the frontier, and bookkeeping records are omitted.
+    Used for verification. `snapshot` defaults to the frontier, and bookkeeping records are omitted. Rows are whole,
+    because two correct storage views may differ in which large values they store separately.
     """
+    for stored, value in stored_contents(view, snapshot, bounds):
+        yield stored, view.store.whole(stored[:-8], value, view.snapshot)
+
+
+def stored_contents(view: StorageView, snapshot: int | None, bounds: Bounds) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the same as `contents`, but with stubs as they are stored (`storage.mvcc.value_store`)."""
     suffix = inverted(view.frontier.commit_ts if snapshot is None else snapshot)
     database = view.written_database()
     present = stored_between(database, max(bounds.low, keys.prefix(1, 0)), SENTINEL)
@@ -133,7 +140,7 @@ def _newest(view: StorageView, stored: bytes, snapshot: int) -> tuple[bytes, byt
     key = stored[:-8]
     for found, value in view.written_database().items(from_key=key + inverted(snapshot)):
         if found[:-8] == key and value:
-            return as_committed(view, found), value
+            return as_committed(view, found), view.store.whole(key, value, snapshot)
         return None
     return None
 

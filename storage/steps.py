@@ -5,18 +5,20 @@ A number of keys does not bound a step, because one row may have many megabytes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 BYTES_MAX = 2 << 20
 """A step ends with the key at which it has read this many bytes of values."""
 
 
-def split(pairs: Iterable[tuple[bytes, bytes]], count_max: int) -> Iterator[list[tuple[bytes, bytes]]]:
+def split(
+    pairs: Iterable[tuple[bytes, bytes]], count_max: int, size_of: Callable[[bytes], int] = len
+) -> Iterator[list[tuple[bytes, bytes]]]:
     """Group (key, value) pairs into nonempty lists that end at `count_max` pairs or at `BYTES_MAX`."""
     step, size = [], 0
     for pair in pairs:
         step.append(pair)
-        size += len(pair[1])
+        size += size_of(pair[1])
         if size >= BYTES_MAX or len(step) >= count_max:
             yield step
             step, size = [], 0

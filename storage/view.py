@@ -36,6 +36,7 @@ import shutil
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from operator import attrgetter, itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -48,23 +49,26 @@ from journal.value_chunks import ChunkAssembler
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
+from storage.encoding.large_values import MARK
 from storage.encoding.versions import SENTINEL, stored_under, write_batch
 from storage.fork_pin import ForkPin
 from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import CATALOG_PREFIX, CatalogHistory
 from storage.mvcc.derived_indexes import Derivation, are_steps
 from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, with_queue
-from storage.mvcc.logical_sizes import VersionBytes
+from storage.mvcc.logical_sizes import VersionBytes, add_bytes, add_logical_bytes
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts, runs_of
 from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, StagedWrites
 from storage.mvcc.store import VersionedStore
 from storage.mvcc.table_sizes import TableSizes
 from storage.mvcc.trimming import trim_keys, trim_queue
+from storage.mvcc.value_store import SEPARATE_BYTES_MIN, ValueWriter
 from storage.view_files import FLUSH_POLL_SECONDS, ViewFiles, new_block_cache
 
-FORMAT = "boreal view 2"
-_FORMATS_READ = (FORMAT, "boreal view 1")  # format 1 has no version archive
-PARTIAL_FORMAT = "boreal partial view 1"
+FORMAT = "boreal view 3"
+_FORMATS_READ = (FORMAT, "boreal view 2", "boreal view 1")  # 2 has no stubs, and 1 no version archive either
+PARTIAL_FORMAT = "boreal partial view 2"
+_OLD_PARTIAL_FORMAT = "boreal partial view 1"  # it has no stubs
 TEMPORARY_FORMAT = "boreal temporary view"  # it lacks history, so it must never be opened as a durable one
 FLUSH_EVENTS = 50_000  # a restart replays at most about this many events
 FLUSH_ARCHIVED = 100_000  # until the memtable is flushed, every read steps over its deleted keys
@@ -84,6 +88,8 @@ BOUNDS_KEY = keys.prefix(0, 13)
 
 
 _encode = msgspec.msgpack.Encoder().encode
+_flatten = itertools.chain.from_iterable
+_WRITES, _VALUE = attrgetter("writes"), itemgetter(1)
 
 
 class Frontier(NamedTuple):
@@ -139,7 +145,7 @@ class StorageView:
         derivations: The indexes that uncommitted transactions are deriving, by transaction id.
         observers: Callbacks that receive the applied events, in order, as soon as reads can see them. A large event is
             passed without its staged rows. Writes outside the bounds are removed, and an event that is then empty may
-            be left out. The callbacks must not raise.
+            be left out. A row may be a patch (see `VersionedStore.whole`). The callbacks must not raise.
 
     Raises:
         CorruptData: The directory is not a storage view, has an unknown format, lacks some of the keys, or is damaged.
@@ -209,7 +215,7 @@ class StorageView:
         store.count_rows, store.estimate_bytes = self.sizes.rows_at, self.sizes.estimate_bytes
         store.direct_loads, store.layers = self.layers.store.direct_loads, self.layers.store.layers
         self.layers.store = store
-        store.archived_us = self.garbage.archived_us
+        store.archived_us, store.collected_us = self.garbage.archived_us, self.garbage.horizon
         if is_uncounted:
             self.sizes.count_all_rows(self.catalogs)
 
@@ -218,6 +224,8 @@ class StorageView:
         stored = self.files.database.get(META_KEY)
         self.frontier = _decode_frontier(stored) if stored else Frontier(0, 0)
         self.bounds, self._format = ALL_KEYS, FORMAT
+        if self.frontier.format == _OLD_PARTIAL_FORMAT:
+            self.frontier = self.frontier._replace(format=PARTIAL_FORMAT)
         if self.frontier.format == partial_format:
             self.bounds = msgspec.msgpack.decode(self.files.database.get(BOUNDS_KEY), type=Bounds)
             self._format = partial_format
@@ -238,9 +246,14 @@ class StorageView:
     def _write_waiting(self) -> None:
         if self._failure:
             raise self._failure.with_traceback(None)
+        events, add = self._waiting, add_bytes
+        values = [b"", *map(_VALUE, _flatten(map(_WRITES, events)))]
+        if max(map(len, values)) >= SEPARATE_BYTES_MIN or max(values) >= MARK:  # Hot path: `needs_writer`, inlined
+            writer = ValueWriter(self.files.database, self.store.layers, self.garbage.horizon)
+            events, add = [*map(writer.store_event, events)], add_logical_bytes
         batch = WriteBatch(raw_mode=True)
         put = batch.put
-        for event in self._waiting:
+        for event in events:
             suffix = _U64.pack(_MAXIMUM - event.commit_ts)
             superseded = []
             for key, value, kind in event.writes:
@@ -256,11 +269,11 @@ class StorageView:
                 number += 1
         for key, value in self._waiting_records:
             put(key, value)
-        runs = runs_of(self._waiting)
+        runs = runs_of(events)
         self._row_counts.note(runs)
-        for key, value in self._row_counts.take_records():
-            put(key, value)
-        self._sizes.note(runs)
+        for record in self._row_counts.take_records():
+            put(*record)
+        self._sizes.note(runs, add)
         self._sizes.save(batch, META_KEY, _encode(self.frontier))
         try:
             write_batch(self.files.database, batch)
@@ -492,6 +505,7 @@ class StorageView:
         self.written_database()
         done = self.garbage.collect(horizon, keys_max)
         if done:
+            self.store.collected_us = self.garbage.horizon
             self.store.release()
         return done
 

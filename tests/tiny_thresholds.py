@@ -62,6 +62,8 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.system_catalog.registry": {"PARTIAL_LOOKUPS_MAX": 2},
     "journal.adjudication.generations": {"GENERATION_RECORDS": 3, "GENERATION_KEYS": 40},
     "storage.cache.tombstone_skip": {"DELETED_MIN": 1, "STARTS_MAX": 2},
+    "storage.encoding.large_values": {"UNCHANGED_BYTES_MIN": 3},
+    "storage.mvcc.value_store": {"SEPARATE_BYTES_MIN": 10},
     "storage.external_sort": {"RUN_LENGTH": 16, "BLOCKS_PER_RUN": 4, "RUNS_MAX": 6, "SORTED_BYTES_MAX": 8192},
     "storage.mvcc.derived_indexes": {"STEP_ROWS": 7},
     "storage.mvcc.store": {"NEAR_ROWS": 3, "ITERATOR_EVENTS_MAX": 5},

@@ -27,6 +27,11 @@ class TableUse(NamedTuple):
     storage: int
     formats: frozenset[ColumnFormat]
 
+    @property
+    def places(self) -> set[int]:
+        """Return the positions of those columns in a stored row."""
+        return {each.number - 1 for each in self.formats}
+
 
 def format_of(column: Column) -> ColumnFormat | None:
     """Return how a table's column is kept in DuckDB, or None if it cannot be."""

@@ -11,6 +11,7 @@ from typing import Literal
 import msgspec
 
 from frontend.offload.channel import Codec
+from storage.encoding.large_values import whole_bytes
 
 NEVER = 2**63 - 1
 """The `until` of a version without a successor."""
@@ -23,8 +24,8 @@ Version = tuple[int, bytes, bytes]
 
 
 def version_bytes(version: Version) -> int:
-    """Estimate the memory that a version takes in the node."""
-    return 150 + len(version[1]) + len(version[2])
+    """Estimate the memory that a version takes in the node once its large values are filled in."""
+    return 150 + len(version[1]) + whole_bytes(version[2])
 
 
 class ColumnFormat(msgspec.Struct, frozen=True):

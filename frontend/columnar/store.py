@@ -29,7 +29,10 @@ from frontend.offload.tasks import until_done
 from journal.errors import CorruptData
 from storage.catalog.objects import Table
 from storage.encoding import keys
+from storage.encoding.large_values import MARK
 from storage.mvcc.scans import LayerScan
+from storage.mvcc.value_store import WholeRows
+from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
     from frontend.columnar.files import ColumnFiles, SavedColumns
@@ -291,7 +294,7 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
             formats = saved.formats
         self._credits.pop(use.storage, None)
         table = self._tables[low] = _Columns(use._replace(formats=formats), next(self._numbers), view.snapshot)
-        scan = view.store.dedicated_scan(low, keys.successor(low), table.since)
+        scan = view.store.dedicated_scan(low, keys.successor(low), table.since, places=table.use.places)
         shortcut = None if saved is None else (saved, view.frontier)
         table.backlog.append(_Rows(scan, table.since, is_load=True, shortcut=shortcut))
         self._send(messages.Create(use.storage, table.serial, [*formats], table.since))
@@ -338,7 +341,8 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
         for low, table in [*self._tables.items()]:
             if layer.holds(low, high := keys.successor(low)):
                 scan = LayerScan(store.database, layer, None, low, high, layer.commit_ts, reverse=False)
-                table.backlog.append(_Rows(scan, layer.commit_ts, is_load=False))
+                rows = WholeRows(scan, store.whole, layer.commit_ts, table.use.places)
+                table.backlog.append(_Rows(rows, layer.commit_ts, is_load=False))
                 if sum(isinstance(item, _Rows) for item in table.backlog) > BACKLOG_SCANS_MAX:
                     self._drop(table)
 
@@ -362,7 +366,8 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
                     self._lose(f"does not take changes ({type(error).__name__})")
             except BaseException as error:
                 self._drop(table)
-                if not isinstance(error, CorruptData):  # The row engine will find and report that too.
+                # The row engine will find and report damage too, and the next load needs no expired values.
+                if not isinstance(error, CorruptData | ReadFailed):
                     raise
 
     async def _restore(self, table: _Columns, saved: SavedColumns, frontier: Frontier) -> bool:
@@ -370,6 +375,8 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
         assert self.files is not None
         versions = await self.files.changes_since(saved, frontier, BACKLOG_BYTES_MAX)
         if versions is None or self.files.saved.get(saved.storage) is not saved or not self._is_current(table):
+            return False
+        if any(row >= MARK and commit_ts < self._view.horizon for commit_ts, _, row in versions):
             return False
         self._send(messages.Restore(saved.storage, saved.name))
         for start in range(0, len(versions), MESSAGE_ROWS):
@@ -393,6 +400,10 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
         if not versions or self._process is None:
             return
         if not is_load:
+            whole, low, places = self._view.store.whole, keys.prefix(table.use.storage, 0), table.use.places
+            versions = [
+                (at, key, row if row < MARK else whole(low + key, row, at, places)) for at, key, row in versions
+            ]
             table.has_changed = True
             table.uncompacted_count += len(versions)
             table.unread_count += len(versions)

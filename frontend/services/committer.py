@@ -9,10 +9,13 @@ from functools import partial
 from frontend.services.backend import Backend
 from frontend.transaction.commit_errors import NO_ROOM_FOR_RANGE
 from frontend.transaction.conflict_log import ConflictLog
+from frontend.transaction.patches import Patcher
 from frontend.transaction.proposals import build_chunks, build_header, build_proposal
 from frontend.transaction.transaction import Transaction
-from journal.event import FIRST_TABLE, Outcome, Provenance, Verdict
+from journal.event import FIRST_TABLE, Outcome, Proposal, Provenance, Verdict
 from journal.histogram import Histogram
+from storage import waiting
+from storage.encoding.large_values import UNCHANGED_BYTES_MIN
 
 LARGE_TRANSACTION_BYTES = 512 << 10
 """Size above which a transaction is submitted in fragments."""
@@ -66,17 +69,34 @@ class Committer:
                 callback = partial(_delayed, seconds, callback)
         if (
             buffer.write_only is None
-            and buffer.bytes <= LARGE_TRANSACTION_BYTES
             and len(buffer.writes) <= LARGE_TRANSACTION_WRITES
             and self._view.snapshot - transaction.snapshot < OLD_US
         ):
-            self._journal.propose(build_proposal(transaction, provenance, metadata), callback)
-        else:
-            chunks = build_chunks(transaction, FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata)
-            begun = None
-            if buffer.write_only is not None:
-                begun, buffer.write_only.begun = buffer.write_only.begun, None
-            self._journal.propose_large(build_header(transaction, provenance), chunks, callback, begun)
+            if buffer.bytes < UNCHANGED_BYTES_MIN:
+                self._journal.propose(build_proposal(transaction, provenance, metadata), callback)
+                return
+            if buffer.bytes <= LARGE_TRANSACTION_BYTES:
+                self._propose_patched(transaction, build_proposal(transaction, provenance, metadata), callback)
+                return
+        patch = Patcher(transaction, self._view.store, self._view.snapshot).patch
+        chunks = map(patch, build_chunks(transaction, FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata))
+        begun = None
+        if buffer.write_only is not None:
+            begun, buffer.write_only.begun = buffer.write_only.begun, None
+        self._journal.propose_large(build_header(transaction, provenance), chunks, callback, begun)
+
+    def _propose_patched(
+        self, transaction: Transaction, proposal: Proposal, callback: Callable[[Verdict], None]
+    ) -> None:
+        """Submit a proposal without its unchanged large values. A gateway may first have to fetch the old rows."""
+
+        def propose(_: object, error: BaseException | None) -> None:
+            if error is not None:
+                raise error
+            self._journal.propose(proposal, callback)
+
+        patch = Patcher(transaction, self._view.store, self._view.snapshot).patch
+        waiting.start(partial(patch, proposal.writes), propose)
 
 
 def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdict) -> None:

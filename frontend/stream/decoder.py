@@ -34,7 +34,7 @@ import msgspec
 
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
-from frontend.stream.relations import KeyOnly, PartialRow, Relations, StreamedRelation
+from frontend.stream.relations import OMITTED, KeyOnly, PartialRow, Relations, StreamedRelation
 from frontend.transaction.temporary import own_versions
 from frontend.types.collators import collator_of, equality_key
 from journal.event import JOURNAL_ONLY, Event, Write, WriteKind
@@ -55,6 +55,7 @@ from storage.encoding.change_log import (
     TruncateRecord,
     decode_record,
 )
+from storage.encoding.large_values import MARK, apply_patch, decode_abridged
 from storage.encoding.messages import (
     ERASURE_KEY,
     JOBS_STORAGE_ID,
@@ -112,6 +113,7 @@ class Decoder:
         known: Table metadata from another decoder, for reuse.
         beyond_history: Also decode events older than the oldest timestamp that the storage view can still read. Their
             before-images are None or contain only the primary key, and they use the table schemas as of that timestamp.
+            Large values that an update has not changed are `OMITTED`.
             This is for queries, which also get complete rows of any size.
         is_net: Ignore the change log, and report the net effect on the rows of published tables too.
         pause: Called between reads from storage, whose cost is unknown. It may suspend the decoder, as a read may.
@@ -315,12 +317,26 @@ class Decoder:
         self._part_bytes += size_bytes
         return row
 
+    def _written_row(self, relation: StreamedRelation, key: bytes, value: bytes, commit_ts: int) -> list[Any]:
+        """Decode a row of an event. A patch takes its large values from the row that had `key` before the event."""
+        if value < MARK:
+            return self._row(relation, value)
+        self._pause()
+        try:
+            return self._row(relation, apply_patch(value, self._old_rows.get(key, commit_ts)))
+        except HistoryRemoved:
+            if not self._beyond_history:
+                raise
+        rest, places = decode_abridged(value)
+        return PartialRow([OMITTED if at in places else each for at, each in enumerate(self._row(relation, rest))])
+
     def _change(self, relation: StreamedRelation, write: Write, commit_ts: int, lsn: int) -> Change:
         key, value, kind = write
+        after = self._written_row(relation, key, value, commit_ts) if value else None
         if kind in (_WRITE_INSERT, _WRITE_MOVED):
-            return Change(lsn, INSERT, relation, None, self._row(relation, value))
+            return Change(lsn, INSERT, relation, None, after)
         if kind == _WRITE_UPDATE and not (self.before_images or relation.is_full):
-            return Change(lsn, UPDATE, relation, None, self._row(relation, value))
+            return Change(lsn, UPDATE, relation, None, after)
         self._pause()
         try:
             stored = self._old_rows.get(key, commit_ts)
@@ -329,11 +345,11 @@ class Decoder:
                 raise
             if kind == _WRITE_DELETE:
                 return Change(lsn, DELETE, relation, self._key_only(relation, key), None)
-            return Change(lsn, UPDATE, relation, None, self._row(relation, value))
+            return Change(lsn, UPDATE, relation, None, after)
         before = None if stored is None else self._row(relation, stored)
         if kind == _WRITE_DELETE:
             return Change(lsn, DELETE, relation, before, None)
-        return Change(lsn, UPDATE if before is not None else INSERT, relation, before, self._row(relation, value))
+        return Change(lsn, UPDATE if before is not None else INSERT, relation, before, after)
 
     def _logged_change(
         self, value: bytes, tables: _LoggedTables, commit_ts: int, lsn: int
@@ -351,7 +367,8 @@ class Decoder:
         if isinstance(record, TruncateRecord):
             return Change(lsn, TRUNCATE, relation, None, None, flags), lsn + 1
         if record.old:
-            before, after = self._row(relation, record.old), self._row(relation, record.new) if record.new else None
+            before = self._written_row(relation, record.key, record.old, commit_ts)
+            after = self._written_row(relation, record.key, record.new, commit_ts) if record.new else None
             return Change(lsn, UPDATE if record.new else DELETE, relation, before, after, flags), lsn + 1
         # A row filter that existed only within the transaction needs the old row too.
         kind = _WRITE_KEY_UPDATE if record.kind == _WRITE_UPDATE and relation.written_in else record.kind
@@ -484,7 +501,8 @@ class Decoder:
                 if self._beyond_history:
                     return False
                 raise
-            old, after = None if before is None else relation.read(before)[0], relation.read(value)[0]
+            old = None if before is None else relation.read(before)[0]
+            after = relation.read(value if value < MARK else apply_patch(value, before))[0]
             if isinstance(old, PartialRow) or isinstance(after, PartialRow):
                 return True
             for place, key_of in enumerate(key_functions):

@@ -7,11 +7,12 @@ newest-first order, the log is split into chunks, each of which is read forward 
 long as they fit the memory limit.
 
 Rows are decoded with the schema that was current when they were written, as far back as the storage view retains it.
-Older changes have no before-images.
+Older changes have no before-images, and list the large values that an update has not changed under "__omitted".
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Collection, Generator, Iterator
 from functools import partial
 from itertools import takewhile
@@ -25,7 +26,8 @@ from frontend.evaluation.system_information import JournalColumn, JournalRange
 from frontend.sql.functions.json.json_construction import json_string, to_json_text, to_jsonb_text
 from frontend.stream.changes import Change, Operation, Part, Row
 from frontend.stream.decoder import Decoder
-from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
+from frontend.stream.relations import OMITTED, KeyOnly, PartialRow, Relations, StreamedRelation
+from frontend.types import oids
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from frontend.types.json_types import key_order
 from journal.event import Event, WriteKind, decode_event, decode_event_head
@@ -392,7 +394,15 @@ def jsonb_object(row: Row | None, members: Members, context: Context) -> str | N
     """Format the given columns of `row` as the text of a jsonb object. Return None if `row` is None."""
     if row is None:
         return None
+    if isinstance(row, PartialRow) and (names := [_name(each) for each in members if row[each[0]] is OMITTED]):
+        present = [each for each in members if row[each[0]] is not OMITTED and _name(each) != "__omitted"]
+        present.append((len(row), '"__omitted": ', oids.TEXTARRAY))
+        row, members = [*row, names], tuple(sorted(present, key=lambda each: key_order(_name(each))))
     return "{" + ", ".join([name + _jsonb_text(row[place], oid, context) for place, name, oid in members]) + "}"
+
+
+def _name(member: tuple[int, str, int]) -> str:
+    return str(json.loads(member[1].removesuffix(": ")))
 
 
 def _jsonb_text(value: Any, oid: int, context: Context) -> str:

@@ -27,7 +27,7 @@ OMITTED = object()
 
 
 class PartialRow(list[Any]):
-    """A row that is too large to be sent (`frontend.types.streamed_size`), in which some values are `OMITTED`."""
+    """A row with `OMITTED` values, which are too large to be sent (`frontend.types.streamed_size`) or have expired."""
 
     def with_nulls(self) -> list[Any]:
         """Return the row with NULL for the omitted values."""

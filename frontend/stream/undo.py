@@ -47,6 +47,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.differences import emptied_tables, other_changes
 from storage.catalog.objects import MaterializedView, Table
 from storage.encoding import keys
+from storage.encoding.large_values import apply_patch, is_abridged
 from storage.encoding.rows import table_decoder
 from storage.store import Scan
 from storage.view import StorageView
@@ -216,7 +217,7 @@ def _read_changes(
             objects = catalog.objects.values() if catalog is not None else ()
             then = {keys.prefix(item.storage, 0): item for item in objects if isinstance(item, Table)}
         writes = [write for write in event.writes if write[0][: keys.PREFIX_LENGTH] in then]
-        for place, (key, after, _) in enumerate(writes):
+        for place, (key, value, _) in enumerate(writes):
             yield None
             prefix = key[: keys.PREFIX_LENGTH]
             if prefix not in tables:
@@ -228,6 +229,7 @@ def _read_changes(
             except ReadFailed as error:  # a storage node knows its horizon before the gateway does
                 raise _not_retained(event) if error.sqlstate == "72000" else error from None
             _require_retained(view, event)
+            after = apply_patch(value, before) if is_abridged(key, value) else value
             rows, size = rows + 1, size + len(before or b"") + len(after)
             if rows > ROWS_MAX or size > BYTES_MAX:
                 raise SqlError(

@@ -33,6 +33,7 @@ from journal.remote.shares import WITHHELD
 from storage import waiting
 from storage.catalog.objects import Index, Table
 from storage.encoding import keys
+from storage.encoding.large_values import is_abridged
 from storage.encoding.rows import RecordMismatch
 from storage.mvcc.row_counts import tally_of_summary
 from storage.mvcc.scans import LayerScan
@@ -396,6 +397,7 @@ class VectorStore(CacheProcess[messages.Request, messages.Reply]):
                 await self._send_writes(loaded, item)
 
     async def _send_writes(self, loaded: _Loaded, writes: list[_Write]) -> None:
+        writes = [(commit_ts, key, WITHHELD if is_abridged(key, row) else row) for commit_ts, key, row in writes]
         while writes:
             async with self._step(loaded):
                 versions = await waiting.call(self._first_versions, loaded, writes)

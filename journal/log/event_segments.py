@@ -35,7 +35,8 @@ from journal.log.segment import (
 )
 from journal.log.sparse_index import ScanStart, SparseIndex
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
+"""The layout is that of version 1. A release that reads only that one would misread the patches in updates."""
 _OPEN_SEGMENTS_MAX = 16
 _COPIED_BYTES = 1 << 20
 CUT_NAME = "events-cut.tmp"

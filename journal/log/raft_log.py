@@ -65,7 +65,8 @@ socket.inet_ntop = _socket.inet_ntop
 Entry = tuple[bytes, int, int]
 """(command, index, term)"""
 
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
+"""The layout is that of version 1. Opening a log adds a segment of this version, so earlier releases refuse it."""
 SEGMENT_BYTES_DEFAULT = 32 << 20
 TAIL_BYTES_DEFAULT = 4 << 20
 
@@ -616,8 +617,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             if name.endswith(".making"):
                 self._disk.remove(f"{self._directory}/{name}")
         sequences = segment_sequences(names, "raft-", self._path)
-        for place, sequence in enumerate(sequences):
-            self._load(sequence, first=place == 0, last=place == len(sequences) - 1)
+        versions = [self._load(each, first=each == sequences[0], last=each == sequences[-1]) for each in sequences]
         if not self._segments:
             self._create_segment(sequences[-1] + 1 if sequences else 1, 1, 0)
         self._visible = self.durable_index = self.last_index
@@ -631,8 +631,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             # The machine crashed after writing the header but before writing the entry that it announces.
             self.add(bytes([EntryKind.NO_OP]), self._first, self._restarts_in)
             self.fsync()
+        if 0 < max(versions, default=0) < FORMAT_VERSION:
+            self._roll(0)
 
-    def _load(self, sequence: int, *, first: bool, last: bool) -> None:
+    def _load(self, sequence: int, *, first: bool, last: bool) -> int:
+        """Read a segment, and return its format version, or 0 if it was incomplete and has been removed."""
         path = self._path(sequence)
         file = self._disk.open(path)
         records = scan(file, path, sequence, last=last)
@@ -643,7 +646,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             # The machine crashed while the segment was being created, so nothing in it was acknowledged.
             file.close()
             remove_durably(self._disk, path)
-            return
+            return 0
         if head.kind != _KIND_HEADER:
             raise CorruptData(f"{path} at offset 0: record kind {head.kind} instead of a segment header")
         header = decode_segment_header("Raft log", path, head.payload, _SegmentHeader, FORMAT_VERSION)
@@ -673,6 +676,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         if last:
             size = max(preallocated_bytes(sequence, self._segment_bytes), segment.end + HEADER_BYTES)
             segment.size = clean_tail("Raft log", self._disk, file, path, segment.end, size)
+        return header.version
 
     def _load_record(self, segment: _Segment, kind: int, offset: int, index: int, term: int, payload: bytes) -> None:
         if kind == _KIND_TERM:

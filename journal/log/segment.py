@@ -155,9 +155,9 @@ def segment_sequences(names: list[str], prefix: str, path_of: Callable[[int], st
 
 
 def decode_segment_header(log_name: str, path: str, payload: bytes, model: type[Header], version: int) -> Header:
-    """Decode a header record, whose first field is the format version. Raises UnknownFormat or CorruptData."""
+    """Decode a header record, whose first field is at most `version`. Raises UnknownFormat or CorruptData."""
     try:
-        if (found := msgspec.msgpack.decode(payload)[0]) != version:
+        if (found := msgspec.msgpack.decode(payload)[0]) not in range(1, version + 1):
             raise UnknownFormat(f"{path}: {log_name} format {found}, expected {version}")
         return msgspec.msgpack.decode(payload, type=model)
     except (msgspec.MsgspecError, IndexError, TypeError) as error:

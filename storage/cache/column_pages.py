@@ -40,6 +40,7 @@ from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.rows import decode_stored
 from storage.optimizations import ENABLED
 from storage.store import Scan
+from storage.waiting import ReadFailed
 
 Row = tuple[Any, ...]
 
@@ -53,6 +54,11 @@ WIDE_SHARE_MAX = 0.5
 def size_of(pairs: Iterable[tuple[bytes, bytes]]) -> int:
     """Return the number of bytes in the keys and values."""
     return sum(map(len, chain.from_iterable(pairs)))
+
+
+def _whole_size(scan: Scan, pairs: list[tuple[bytes, bytes]]) -> int:
+    """Return `size_of` a scan's last batch, with the large values that it has skipped, so that metering is the same."""
+    return size_of(pairs) + getattr(scan, "skipped_bytes", 0)
 
 
 def columns_of(rows: list[list[Any]], places: Sequence[int], added: Sequence[Any]) -> list[list[Any]]:
@@ -92,7 +98,7 @@ class RowScan:
     def fetch_columns(self) -> list[list[Any]]:
         """Return the same as `fetch`, as one list for each column."""
         pairs = self._scan.fetch(PAGE_ROWS)
-        self.done, self.fetched_bytes = self._scan.done, size_of(pairs)
+        self.done, self.fetched_bytes = self._scan.done, _whole_size(self._scan, pairs)
         if pairs:
             self.resume = pairs[-1][0] + AFTER_VERSIONS
         rows = [decode_stored(value) for _, value in pairs]
@@ -155,7 +161,7 @@ class ColumnScan:
         elif page is None and store.first_live_keys.newest <= snapshot and not store.layers and self.has_room():
             return self._fill(at, self._pages.start_after(at, self._high))
         end = self._pages.start_after(at, self._high) if page is None else min(page.high, self._high)
-        return self._read_rest(store.dedicated_scan(at, end, snapshot), end)
+        return self._read_rest(store.dedicated_scan(at, end, snapshot, places=self._places), end)
 
     def _known(self, page: Page) -> list[list[Any]] | None:
         """Return the wanted columns from a cached page, or None if one must be read from RocksDB.
@@ -183,8 +189,8 @@ class ColumnScan:
             self.done = True
             self._store.cache.begun.pop(self.table, None)
 
-    def _decode(self, pairs: list[tuple[bytes, bytes]]) -> list[list[Any]]:
-        self.fetched_bytes = size_of(pairs)
+    def _decode(self, scan: Scan, pairs: list[tuple[bytes, bytes]]) -> list[list[Any]]:
+        self.fetched_bytes = _whole_size(scan, pairs)
         if pairs:
             self.resume = pairs[-1][0] + AFTER_VERSIONS
         return [decode_stored(value) for _, value in pairs]
@@ -193,7 +199,7 @@ class ColumnScan:
         """Return the next rows of an uncached key range. `end` is its upper bound, given on the first call."""
         if end is not None:
             self._rest, self._at = rest, end
-        rows = self._decode(rest.fetch(PAGE_ROWS))
+        rows = self._decode(rest, rest.fetch(PAGE_ROWS))
         if rest.done:
             self._rest = None
             self._go_to(self._at)
@@ -203,9 +209,9 @@ class ColumnScan:
         """Read one page of rows from an uncached key range at the newest state, and cache it."""
         store = self._store
         newest = store.first_live_keys.newest
-        scan = store.dedicated_scan(low, end, self.snapshot)
+        scan = store.dedicated_scan(low, end, self.snapshot, places=self._places)
         pairs = scan.fetch(PAGE_ROWS)
-        rows = self._decode(pairs)
+        rows = self._decode(scan, pairs)
         if not scan.done and not pairs:  # a long run of tombstones
             self._rest, self._at = scan, end
             return columns_of([], self._places, self._added)
@@ -225,9 +231,9 @@ class ColumnScan:
     def _complete(self, page: Page) -> list[list[Any]]:
         """Reread the rows of a cached page and add the missing columns to it."""
         cache = self._store.cache
-        scan = self._store.dedicated_scan(page.low, page.high, self.snapshot)
+        scan = self._store.dedicated_scan(page.low, page.high, self.snapshot, places=self._places)
         pairs = scan.fetch(2 * PAGE_ROWS)  # more than the page has, even if long values count as several rows
-        columns = columns_of(self._decode(pairs), self._places, self._added)
+        columns = columns_of(self._decode(scan, pairs), self._places, self._added)
         if scan.done:
             packed = self._packed(columns, page) or {}
             size = sum(map(len, packed.values()))
@@ -282,7 +288,12 @@ class ReadAhead:
             table, begun = cache.left.popitem()
             scan = self._scan = ColumnScan(self._store, table, begun.high, snapshot, begun.places, begun.added)
         scan.snapshot = snapshot
-        scan.fetch()
+        try:
+            scan.fetch()
+        except (
+            ReadFailed
+        ):  # It has paused for so long that its large values were collected. The next query starts anew.
+            scan.done = True
         if scan.done or not scan.has_room():
             cache.begun.pop(scan.table, None)
             self._scan = None

@@ -35,6 +35,7 @@ from journal.event import Event
 from storage.cache.pages import PAGE_BYTES, PAGE_ROWS, ROW_BYTES, Page, Pages, RowPage, UnfinishedScan
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding import keys
+from storage.encoding.large_values import MARK
 from storage.optimizations import ENABLED
 from storage.store import Scan
 
@@ -200,7 +201,7 @@ class ReadCache:
         page = pages.at(key)
         if not isinstance(page, RowPage):
             return
-        if event.more or event.part or len(value) > VALUE_BYTES_MAX or len(page.keys) > 2 * PAGE_ROWS:
+        if event.more or event.part or value >= MARK or len(value) > VALUE_BYTES_MAX or len(page.keys) > 2 * PAGE_ROWS:
             pages.forget(key)
         else:
             self._count(page.write(key, value, event.commit_ts))
@@ -316,4 +317,6 @@ class CachedStore(Protocol):
 
     @property
     def layers(self) -> Sequence[object]: ...
-    def dedicated_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> Scan: ...
+    def dedicated_scan(
+        self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False, places: Sequence[int] | None = None
+    ) -> Scan: ...

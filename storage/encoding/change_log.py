@@ -34,7 +34,8 @@ class RowRecord(msgspec.Struct, array_like=True, gc=False, tag=0):
         kind: A `WriteKind`. It is KEY_UPDATE if the replica identity may have changed.
         key: The storage key of the old row, or b"" for an insert.
         old: The old row if the same transaction has written it. Otherwise b"", and the storage view has the row.
-        new: The new row, or b"" for a delete.
+        new: The new row, or b"" for a delete. This and `old` may be patches (`storage.encoding.large_values`) to the
+            row that had `key` before the transaction.
     """
 
     table: int

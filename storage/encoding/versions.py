@@ -29,6 +29,12 @@ DIRECT_LOAD_SUFFIX = b"\xff" * 8
 ARCHIVE_PREFIX = keys.prefix(0, 7)
 """Key prefix of the version archive (see `storage.mvcc.version_archive`)."""
 
+VALUES_PREFIX = keys.prefix(0, 32)
+"""Key prefix of large values (see `storage.mvcc.value_store`)."""
+
+AREAS = (b"", ARCHIVE_PREFIX, VALUES_PREFIX)
+"""What may precede a table's keys. Code that deletes or copies a key range must do so under each."""
+
 
 class DamagedView(CorruptData):
     """A file of a storage view is corrupt or unreadable. The storage view must be deleted and rebuilt by replay."""
@@ -51,6 +57,12 @@ def write_batch(database: Any, batch: Any) -> None:
         database.write(batch)
     except Exception as error:  # rocksdict raises plain Exception for all errors
         raise failure(Path(database.path()), error) from error
+
+
+def delete_keys(batch: Any, low: bytes, high: bytes) -> None:
+    """Add to a batch the deletion of all versions and large values of the keys with low <= key < high."""
+    for area in AREAS:
+        batch.delete_range(area + low, area + high)
 
 
 def damage(database: Any, stored: bytes) -> DamagedView:

@@ -46,6 +46,7 @@ from storage.encoding.messages import DERIVED_KEY
 from storage.encoding.rows import heads_decoder
 from storage.encoding.versions import DamagedView, failure
 from storage.mvcc.store import VersionedStore
+from storage.waiting import ReadFailed
 
 DERIVE = int(WriteKind.DERIVE)
 
@@ -230,7 +231,11 @@ class Derivation:
             deadline = thread_time() + SKIPPING_SECONDS_MAX
             while len(items) < STEP_ROWS and not scan.done:
                 wanted = min(_FETCH_ROWS, STEP_ROWS - len(items))
-                if pairs := scan.fetch(wanted):
+                try:
+                    pairs = scan.fetch(wanted)
+                except ReadFailed as error:
+                    raise _Rejected("its table has been written meanwhile") from error
+                if pairs:
                     row_keys, values = zip(*pairs, strict=True)
                     self.read_bytes += sum(map(len, row_keys)) + sum(map(len, values))
                     try:

@@ -22,11 +22,14 @@ from rocksdict import WriteBatch
 
 from storage import steps
 from storage.encoding import keys
+from storage.encoding.large_values import MARK
 from storage.encoding.versions import (
     ARCHIVE_PREFIX,
     VERSION_LENGTH,
+    delete_keys,
     inverted,
     key_of,
+    newest_version,
     stored_between,
     timestamp_of,
     write_batch,
@@ -35,6 +38,7 @@ from storage.mvcc import version_archive
 from storage.mvcc.logical_sizes import Sizes, VersionBytes
 from storage.mvcc.row_counts import RowCounts, record_key
 from storage.mvcc.staged_writes import QUEUE_PREFIX, StagedWrites, decode_keys
+from storage.mvcc.value_store import references
 
 DROPPED_PREFIX = keys.prefix(0, 2)
 DROPPED_INDEXES_PREFIX = keys.prefix(0, 10)
@@ -208,14 +212,12 @@ class GarbageCollector:
             batch.delete(record_key(storage_id))
         self._staged.forget(prefix, batch)
         self._sizes.forget(prefix, batch)
-        high = keys.successor(prefix)
-        batch.delete_range(prefix, high)
-        batch.delete_range(ARCHIVE_PREFIX + prefix, ARCHIVE_PREFIX + high)
+        delete_keys(batch, prefix, keys.successor(prefix))
 
     def _collect_key(self, key: bytes, superseded_at: int, found: dict[bytes, bytes]) -> int:
         """Add to `found` the versions of `key` before `superseded_at`, and that version too if it is a tombstone.
 
-        Returns the size of the values that were read.
+        Their large values are added too, unless they are still needed. Returns the size of the values that were read.
         """
         iterator, size = self._database.iter(), 0
         iterator.seek(key + inverted(superseded_at))
@@ -224,5 +226,14 @@ class GarbageCollector:
             size += len(value := iterator.value())
             if timestamp_of(stored) < superseded_at or not value:
                 found[stored] = value
+                if value >= MARK:
+                    found |= dict.fromkeys(self._released(key.removeprefix(ARCHIVE_PREFIX), value, superseded_at), b"")
             iterator.next()
         return size
+
+    def _released(self, key: bytes, value: bytes, superseded_at: int) -> set[bytes]:
+        """Return the stored keys of the large values that a version has, and the one that superseded it has not."""
+        database, iterator = self._database, self._database.iter()
+        newer = newest_version(iterator, database, key, superseded_at)
+        newer = newer or newest_version(iterator, database, ARCHIVE_PREFIX + key, superseded_at)
+        return references(key, value) - references(key, newer[1] if newer else b"")

@@ -28,6 +28,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table
 from storage.encoding import keys
 from storage.encoding.keys import PREFIX_LENGTH
+from storage.encoding.large_values import MARK, logical_bytes
 from storage.encoding.versions import (
     SENTINEL,
     VERSION_LENGTH,
@@ -89,16 +90,16 @@ class VersionBytes:
         """Start counting an event that is applied in parts, with the totals that its transaction has `staged`."""
         self._unfinished = defaultdict(int, staged)
 
-    def note(self, runs: Iterable[Run]) -> None:
-        """Add the versions that these events write. The parts of a large event are added with its last part."""
+    def note(self, runs: Iterable[Run], add: Callable[[defaultdict[bytes, int], Iterable[Write]], None]) -> None:
+        """Count these events with `add_bytes` or `add_logical_bytes`. A large event is added with its last part."""
         changes = self._changes
         for event, writes in runs:
             if not (event.more or event.part):
-                add_bytes(changes, writes)
+                add(changes, writes)
                 continue
             if not event.part:
                 self.begin({})
-            add_bytes(self._unfinished, writes)
+            add(self._unfinished, writes)
             if not event.more:
                 for prefix, size in self._unfinished.items():
                     changes[prefix] += size
@@ -110,7 +111,8 @@ class VersionBytes:
         changes = self._changes
         for stored, value in versions.items():
             if value:
-                changes[stored[:PREFIX_LENGTH]] -= len(stored) - VERSION_LENGTH + len(value) + _VERSION
+                size = len(value) if value < MARK else logical_bytes(stored, value)
+                changes[stored[:PREFIX_LENGTH]] -= len(stored) - VERSION_LENGTH + size + _VERSION
 
     def set(self, prefix: bytes, total: int) -> None:
         """Replace the total of a table or index (`total_of`)."""
@@ -145,7 +147,7 @@ class VersionBytes:
         found: defaultdict[bytes, int] = defaultdict(int)
         for stored, value in stored_between(database, _FIRST_USER_PREFIX, SENTINEL):
             if value and stored[-VERSION_LENGTH:] >= suffix:
-                found[stored[:PREFIX_LENGTH]] += len(stored) - VERSION_LENGTH + len(value) + _VERSION
+                found[stored[:PREFIX_LENGTH]] += len(stored) - VERSION_LENGTH + logical_bytes(stored, value) + _VERSION
         batch = WriteBatch(raw_mode=True)
         self.forget(b"", batch)
         self._changes, self.is_current = found, True
@@ -202,7 +204,7 @@ class VersionBytes:
                         if written_at < layer.commit_ts < superseded_at and (staged := layer.find(key)) is not None:
                             written_at, value = layer.commit_ts, staged
                     if value:
-                        sizes[prefix] -= len(key) + len(value)
+                        sizes[prefix] -= len(key) + logical_bytes(key, value)
                         if (size := size + len(value)) >= steps.BYTES_MAX:
                             size = 0
                             yield
@@ -231,6 +233,13 @@ def add_bytes(totals: defaultdict[bytes, int], writes: Iterable[Write]) -> None:
     for key, value, _ in writes:
         if value:
             totals[key[:PREFIX_LENGTH]] += len(key) + len(value) + _VERSION
+
+
+def add_logical_bytes(totals: defaultdict[bytes, int], writes: Iterable[Write]) -> None:
+    """Do the same as `add_bytes` for writes that may leave out large values, which count for every version."""
+    for key, value, _ in writes:
+        if value:
+            totals[key[:PREFIX_LENGTH]] += len(key) + logical_bytes(key, value) + _VERSION
 
 
 def finish(measuring: Generator[None, None, Result]) -> Result:

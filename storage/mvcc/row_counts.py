@@ -249,11 +249,10 @@ def tally_of(writes: Sequence[Write]) -> Counter[bytes]:
     """Count row writes by storage id and kind. Each key is the storage id (4 bytes) plus the kind (1 byte)."""
     kinds = bytes(map(_KIND, writes))
     tally: Counter[bytes] = Counter()
-    for kind in _ADDED_BY_BYTE:
-        if kind in kinds:
-            chosen = compress(writes, kinds.translate(_IS_KIND[kind]))
-            for storage, times in Counter(map(_STORAGE_OF, map(_KEY, chosen))).items():
-                tally[storage + kind] = times
+    for kind in filter(kinds.__contains__, _ADDED_BY_BYTE):
+        chosen = compress(writes, kinds.translate(_IS_KIND[kind]))
+        for storage, times in Counter(map(_STORAGE_OF, map(_KEY, chosen))).items():
+            tally[storage + kind] = times
     return tally
 
 

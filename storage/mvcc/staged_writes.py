@@ -44,12 +44,23 @@ from journal.value_chunks import ChunkAssembler
 from storage import steps
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, stored_under, write_batch
+from storage.encoding.large_values import MARK, logical_bytes, whole_bytes
+from storage.encoding.versions import (
+    DIRECT_LOAD_SUFFIX,
+    SENTINEL,
+    damage,
+    delete_keys,
+    inverted,
+    key_of,
+    stored_under,
+    write_batch,
+)
 from storage.mvcc.logical_sizes import Sizes, add_bytes, total_of
 from storage.mvcc.row_counts import tally_of, tally_of_kinds
 from storage.mvcc.scans import StagedLayer
 from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished
 from storage.mvcc.store import VersionedStore
+from storage.mvcc.value_store import ValueWriter, needs_writer
 from storage.optimizations import ENABLED
 
 QUEUE_PREFIX = keys.prefix(0, 1)
@@ -142,6 +153,8 @@ class StagedWrites:
         prefix = staged.prefix
         is_in_place = staged.is_in_place
         whole = staged.joiner.join(writes)
+        if whole and needs_writer(whole):
+            whole = self._stage_values(txid, staged, whole)
         if not whole or (ENABLED.sorted_loads and self._stage_sorted(staged, whole)):
             return
         staged.loader.finish()
@@ -167,6 +180,24 @@ class StagedWrites:
         staged.tally.update(tally_of(whole))
         add_bytes(staged.sizes, whole)
         write_batch(self._database, batch)
+
+    def _stage_values(self, txid: int, staged: _Staged, writes: list[Write]) -> list[Write]:
+        """Return the writes with stubs for directly loaded rows, and count the bytes that stubs and patches leave out.
+
+        A layer has its rows as they are in the event, because their commit timestamp is not known yet.
+        """
+        batch = WriteBatch(raw_mode=True)
+        for place in {key[: keys.PREFIX_LENGTH] for key, _, _ in writes} - staged.is_in_place.keys():
+            staged.is_in_place[place] = self._reserve_direct_load(place, txid, batch)
+        write_batch(self._database, batch)
+        writer, found = ValueWriter(self._database, ()), []
+        for key, value, kind in writes:
+            place = key[: keys.PREFIX_LENGTH]
+            stored = writer.store(key, value, 0) if staged.is_in_place[place] and value < MARK else value
+            if stored >= MARK:
+                staged.sizes[place] += logical_bytes(key, stored) - len(stored)
+            found.append((key, stored, kind))
+        return found
 
     def _stage_sorted(self, staged: _Staged, writes: list[Write]) -> bool:
         """Store the writes and return True if they are ascending rows or entries of one table or index."""
@@ -224,7 +255,7 @@ class StagedWrites:
         """Delete the directly loaded rows under these prefixes and release their reservations."""
         for place in places:
             del self.direct_loaders[place]
-            batch.delete_range(place, keys.successor(place))
+            delete_keys(batch, place, keys.successor(place))
             batch.delete(DIRECT_LOADS_PREFIX + place)
         self.store.release()  # its iterator may still see the rows, and another transaction may reuse the prefix
 
@@ -346,7 +377,7 @@ class StagedWrites:
             return 0
         layer = self.store.layers[-1]
         if self._moving is None:
-            self._moving = steps.split(self._database.items(from_key=layer.prefix), ROWS_PER_STEP)
+            self._moving = self._steps_of(layer)
             self._moved = 0
         pairs = next(self._moving, None)
         if pairs is None:
@@ -390,6 +421,20 @@ class StagedWrites:
         self.store.release()
         return len(self.store.layers)
 
+    def _steps_of(self, layer: StagedLayer) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield the pairs of a layer for each step, with stubs for the rows whose large values it has just stored."""
+        length, end = len(layer.prefix), layer.prefix + SENTINEL
+        for pairs in steps.split(self._database.items(from_key=layer.prefix), ROWS_PER_STEP):
+            if not needs_writer(pairs):
+                yield pairs
+                continue
+            for some in steps.split(pairs, ROWS_PER_STEP, whole_bytes):
+                store = ValueWriter(self._database, ()).store
+                yield [
+                    (key, store(key[length:], value[:-1], layer.commit_ts) + value[-1:] if key < end else value)
+                    for key, value in some
+                ]
+
     def _move_sorted(self, layer: StagedLayer, pairs: list[tuple[bytes, bytes]]) -> bool:
         """Move these pairs of a layer and return True if they are new keys of one table or index that is idle.
 
@@ -423,7 +468,7 @@ class StagedWrites:
             place = stored[len(DIRECT_LOADS_PREFIX) :]
             commit_ts = _U64.unpack(value)[0]
             if commit_ts == _UNPUBLISHED:
-                batch.delete_range(place, keys.successor(place))
+                delete_keys(batch, place, keys.successor(place))
                 batch.delete(stored)
             else:
                 self.store.direct_loads[place] = commit_ts

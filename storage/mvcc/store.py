@@ -12,12 +12,14 @@ and only if their snapshot includes its event.
 
 **Version archive.** Versions superseded some time ago are in a separate key range (`storage.mvcc.version_archive`),
 which only reads at older snapshots consult.
+
+**Large values** may be stored apart from their rows (`storage.mvcc.value_store`). Every read fills them in.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import takewhile
 from typing import Any
 
@@ -30,8 +32,9 @@ from storage.cache.recent_writes import RecentVersions
 from storage.cache.row_pages import RangeScan
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
-from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, inverted, newest_version
+from storage.encoding import keys, large_values
+from storage.encoding.large_values import MARK, apply_patch, decode_abridged, is_abridged, with_values
+from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, DamagedView, check, inverted, newest_version
 from storage.mvcc.scans import (
     ArchiveScan,
     LayerScan,
@@ -43,9 +46,11 @@ from storage.mvcc.scans import (
     backward,
     forward,
 )
+from storage.mvcc.value_store import WholeRows, may_be_abridged, value_key
 from storage.optimizations import ENABLED
 from storage.store import ProjectedScan, SampledScan, StorageNodes
 from storage.store import Scan as AnyScan
+from storage.waiting import ReadFailed
 
 ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables and files from being freed
 STEPS_TRIED = 8  # after this many non-adjacent keys in a row, stop trying next() before seek()
@@ -53,6 +58,7 @@ NEAR_ROWS = 32  # rows that a scan reads with the shared iterator before it crea
 
 _U64 = struct.Struct(">Q")
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
+_UNVERSIONED = slice(-8)
 
 _ROWS = keys.prefix(0, 0)[-2:]
 """Last two bytes of the key prefix of a table's rows. Any other value denotes an index."""
@@ -80,11 +86,12 @@ class VersionedStore:
         estimate_bytes: `TableSizes.estimate_bytes`. It is set together with `count_rows`.
         archived_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
             also read the version archive.
+        collected_us: Commit timestamp (µs) before which this storage view may lack versions.
         remote_horizon: Commit timestamp (µs) before which all replicas of some range lack versions. 0 if it is local.
     """
 
     __slots__ = (
-        "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
+        "_iterator", "_iterator_age", "archived_us", "cache", "collected_us", "count_rows", "database", "direct_loads",
         "estimate_bytes", "first_live_keys", "layers", "recent", "remote_horizon", "written_since_publish",
     )  # fmt: skip
 
@@ -101,31 +108,68 @@ class VersionedStore:
         self.direct_loads: dict[bytes, int] = {}
         self.count_rows: Callable[[int, int], int | None] = _is_unknown
         self.estimate_bytes: Callable[[int], int]
-        self.archived_us = self.remote_horizon = 0
+        self.archived_us = self.collected_us = self.remote_horizon = 0
         self._iterator: Any = None
         self._iterator_age = 0  # events applied since the iterator was created
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of `key` (without version suffix) at `snapshot`, or None if absent or deleted."""
-        recent = self.recent
-        version = recent.young.get(key) or recent.older.get(key)
-        iterator = self._iterator
+        version = self.recent.young.get(key) or self.recent.older.get(key)
         if version is not None:
-            if version[0] <= snapshot:
-                return version[1] or None
-            iterator = None
+            commit_ts, value = version
+            if commit_ts <= snapshot and value < large_values.MARK:
+                return value or None
+            self._iterator = None
         if self.layers or snapshot < self.archived_us:
             version = self.get_version(key, snapshot)
             return (version[1] or None) if version is not None else None
-        if iterator is None:
-            iterator = self._renew()
+        iterator = self._iterator or self._renew()
         iterator.seek(key + _U64.pack(_MAXIMUM - snapshot))
         found = iterator.key()
-        if found is None or found[:-8] != key:
+        if found is None or found[_UNVERSIONED] != key:
             if found is None:
                 check(iterator, self.database)
             return None
-        return iterator.value() or None
+        value = iterator.value()
+        return value or None if value < MARK else self.whole(key, value, snapshot)
+
+    def whole(self, key: bytes, value: bytes, snapshot: int, places: Collection[int] | None = None) -> bytes:
+        """Fill in the large values that the version of `key` at `snapshot` leaves out, as stored or as in its event.
+
+        Args:
+            places: The positions of the only values that the caller uses, or None. Other large values may then be NULL.
+
+        Raises:
+            ReadFailed: 72000 if they have been collected, which an open scan alone does not prevent.
+        """
+        if not is_abridged(key, value):
+            return value
+        row, suffixes = decode_abridged(value)
+        found = {}
+        for place, suffix in suffixes.items():
+            if places is None or place in places:
+                if not suffix:
+                    return self._required(self.get(key, snapshot), snapshot)
+                found[place] = self.large_value(value_key(key, suffix, place), snapshot)
+        return with_values(row, found) if found else row
+
+    def large_value(self, stored: bytes, snapshot: int) -> bytes:
+        """Return the large value with this stored key, for a version at `snapshot`. Raises the errors of `whole`."""
+        get = self.database.get
+        try:
+            value = get(stored)
+        except Exception as error:
+            if type(error) is not Exception:  # which is what rocksdict raises
+                raise
+            raise DamagedView(f"view {self.database.path()}: {error}") from error
+        return self._required(value, snapshot)
+
+    def _required(self, value: bytes | None, snapshot: int) -> bytes:
+        if value is not None:
+            return value
+        if snapshot < self.collected_us:
+            raise ReadFailed("snapshot too old", sqlstate="72000")
+        raise DamagedView(f"view {self.database.path()}: a large value of a row is missing")
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of `key` at `snapshot`, or None if absent or deleted, using and filling the row cache.
@@ -174,8 +218,8 @@ class VersionedStore:
                 else:
                     missing.append(key)
         missing.sort()
-        for key, value in zip(missing, self._get_ascending(missing, snapshot), strict=True):
-            found[key] = value
+        for key, stored in zip(missing, self._get_ascending(missing, snapshot), strict=True):
+            found[key] = value = stored if stored is None or stored < MARK else self.whole(key, stored, snapshot)
             if value is not None and table_cache is not None:
                 cache.keep_row(table_cache, key, value)
         return [value or found[key] for key, value in zip(keys, known, strict=True)]
@@ -268,7 +312,7 @@ class VersionedStore:
         if known is not None:
             return known
         for key in keys:
-            version = self.get_version(key, newest)
+            version = self._stored_version(key, newest)
             if version is not None and version[0] > snapshot:
                 return True
         return False
@@ -284,8 +328,18 @@ class VersionedStore:
 
         A tombstone is returned with the value b"".
         """
+        version = self._stored_version(key, snapshot)
+        if version is None or not is_abridged(key, version[1]):
+            return version
+        commit_ts, value = version
+        if all(decode_abridged(value).suffixes.values()):
+            return commit_ts, self.whole(key, value, snapshot)
+        return commit_ts, apply_patch(value, self.get(key, commit_ts - 1))
+
+    def _stored_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
+        """Return the same as `get_version`, except that the value may be a stub, or a patch from a layer."""
         version = self.recent.find(key)
-        if version is not None and version[0] <= snapshot:
+        if version is not None and version[0] <= snapshot and version[1] < MARK:
             return version
         iterator = self.database.iter()
         version = newest_version(iterator, self.database, key, snapshot)
@@ -295,7 +349,7 @@ class VersionedStore:
             committed = self.direct_loads.get(key[: keys.PREFIX_LENGTH])  # None: the direct load has not committed
             version = (committed, version[1]) if committed is not None and committed <= snapshot else None
         for layer in self.layers:
-            if layer.commit_ts <= snapshot and (version is None or version[0] < layer.commit_ts):
+            if layer.commit_ts <= snapshot and (version is None or version[0] <= layer.commit_ts):
                 value = layer.find(key)
                 if value is not None:
                     return layer.commit_ts, value
@@ -325,7 +379,7 @@ class VersionedStore:
             added: For every column of the table, its value in rows written before the column was added.
         """
         if snapshot < self.archived_us or not ENABLED.column_pages:
-            return RowScan(self.dedicated_scan(low, high, snapshot), places, added)
+            return RowScan(self.dedicated_scan(low, high, snapshot, places=places), places, added)
         return ColumnScan(self, low, high, snapshot, places, added)
 
     def sample(self, storage: int, snapshot: int, rows: int) -> SampledScan | None:
@@ -339,11 +393,17 @@ class VersionedStore:
             return self._renew()
         return self._iterator
 
-    def dedicated_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
+    def dedicated_scan(
+        self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False, places: Collection[int] | None = None
+    ) -> AnyScan:
         """Start a scan of the (key, value) pairs visible at `snapshot` with low <= key < high.
 
         Unlike `scan`, it always creates its own RocksDB iterator, which costs as much as reading a few dozen rows.
+        With `places`, it reads large values only at those positions of a table's rows (see `whole`).
         """
+        return WholeRows(self._stored_scan(low, high, snapshot, reverse=reverse), self.whole, snapshot, places)
+
+    def _stored_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool) -> AnyScan:
         database = self.database
         kind = ReverseScan if reverse else Scan
         if snapshot < self.archived_us:
@@ -356,7 +416,7 @@ class VersionedStore:
             return MergedScan(ArchiveScan(archived), current, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints
-        scan: StoredScan = (
+        scan: AnyScan = (
             ReverseScan(database, low, high, snapshot)
             if reverse
             else Scan(database, low, high, snapshot, first_live_keys)
@@ -395,12 +455,12 @@ class SharedIteratorScan:
         self._high = high or SENTINEL
         self._snapshot = snapshot
         self._reverse = reverse
-        self._rest: StoredScan | None = None
+        self._rest: AnyScan | None = None
         self._seen: Sequence[tuple[bytes, bytes]] | None = ()  # the pairs so far, while `_near` returns them
         self._after: bytes | None = None  # where they end
         self.done = False
 
-    def _go_on(self) -> StoredScan:
+    def _go_on(self) -> AnyScan:
         """Return the scan for the rows after those of `_near`, creating it if necessary."""
         if self._rest is None:
             assert self._after is not None
@@ -438,7 +498,12 @@ class SharedIteratorScan:
                 found, after = backward(iterator, database, low, self._after or high, suffix, stop - start)
             else:
                 found, after = forward(iterator, database, self._after or low, high, suffix, stop - start)
-            if newest <= snapshot and (found or after is None) and not store.layers and high == keys.successor(low):
+            if may_be_abridged(found):  # Each of these rows may have any size, so a dedicated scan takes the others.
+                key, value = found[0]
+                if len(found) > 1:
+                    after = key if reverse else key + AFTER_VERSIONS
+                found = [(key, store.whole(key, value, snapshot))]
+            elif newest <= snapshot and (found or after is None) and not store.layers and high == keys.successor(low):
                 store.cache.keep_range(low, CachedRange(high, newest, (*seen, *found), after), reverse=reverse)
         self._after, self.done = after, after is None
         # A short batch has met deleted or wide rows, which a dedicated scan handles better.
@@ -464,6 +529,3 @@ class SharedIteratorScan:
         more = rest.fetch(limit)
         self.done = rest.done
         return found + more if found else more
-
-
-StoredScan = SharedIteratorScan | Scan | ReverseScan | MergedScan | EntryScan

@@ -20,9 +20,10 @@ from storage import steps
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
+from storage.encoding.large_values import logical_bytes
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
     VERSION_LENGTH,
+    delete_keys,
     inverted,
     stored_between,
     stored_under,
@@ -65,8 +66,7 @@ def trim_keys(
     batch = WriteBatch(raw_mode=True)
     for low, high in ((old.low, new.low), (new.high, old.high)):
         if (low := max(low, _CATALOG_END)) < high:
-            batch.delete_range(low, high)
-            batch.delete_range(ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + high)
+            delete_keys(batch, low, high)
     return batch
 
 
@@ -81,7 +81,7 @@ def _count(database: Any, low: bytes, high: bytes, commit_ts: int) -> Generator[
                 if value:
                     rows += key != last
                     versions += 1
-                    size += len(key) + len(value)
+                    size += len(key) + logical_bytes(key, value)
                 last = key
         yield
     return rows, total_of(versions, size)

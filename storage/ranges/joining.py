@@ -27,13 +27,21 @@ from storage import steps
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.comparison import as_committed
 from storage.encoding.bounds import Bounds
-from storage.encoding.versions import ARCHIVE_PREFIX, stored_between, stored_under, timestamp_of, write_batch
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    VALUES_PREFIX,
+    stored_between,
+    stored_under,
+    timestamp_of,
+    write_batch,
+)
 from storage.erasure import ERASED_KEY, erased_us
 from storage.mvcc.garbage import DROPPED_INDEXES_PREFIX, DROPPED_PREFIX, HORIZON_KEY
 from storage.mvcc.logical_sizes import VersionBytes
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts
 from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
 from storage.mvcc.trimming import trim_queue
+from storage.mvcc.value_store import PLACE_LENGTH
 from storage.mvcc.version_archive import RECORD_KEY
 from storage.view import BOUNDS_KEY, StorageView
 
@@ -72,12 +80,14 @@ def join_views(view: StorageView, other: StorageView) -> Iterator[None]:
 
 
 def _versions(view: StorageView) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the stored versions. Those of an incomplete event, which is delivered again, have the key b""."""
+    """Yield the versions and large values. Those of an incomplete event, which comes again, have the key b""."""
     low, high = view.bounds
     for prefix in (b"", ARCHIVE_PREFIX):
         for stored, value in stored_between(view.written_database(), prefix + low, prefix + high):
             committed = as_committed(view, stored[len(prefix) :])
             yield prefix + committed if timestamp_of(committed) <= view.snapshot else b"", value
+    for stored, value in stored_between(view.written_database(), VALUES_PREFIX + low, VALUES_PREFIX + high):
+        yield stored if timestamp_of(stored[:-PLACE_LENGTH]) <= view.snapshot else b"", value
 
 
 def _queued(database: Any, other: StorageView) -> Iterator[tuple[bytes, bytes]]:

@@ -21,10 +21,12 @@ from rocksdict import WriteBatch
 from journal.errors import CorruptData
 from journal.event import Event
 from storage import steps
-from storage.comparison import apply_all, contents
+from storage.comparison import apply_all, stored_contents
 from storage.encoding.bounds import Bounds
-from storage.encoding.versions import stored_under, write_batch
+from storage.encoding.large_values import is_row_key
+from storage.encoding.versions import VERSION_LENGTH, stored_under, timestamp_of, write_batch
 from storage.mvcc.garbage import DROPPED_INDEXES_PREFIX, DROPPED_PREFIX, HORIZON_KEY, with_queue
+from storage.mvcc.value_store import references
 from storage.ranges.range_map import END_KEY, range_name
 from storage.view import META_KEY, Frontier, StorageView
 
@@ -57,7 +59,9 @@ def merge_ranges(path: Path, sources: Iterable[Source], events: Callable[[int, i
             if bounds.low != covered or not view.bounds.covers(bounds) or view.frontier.position < oldest.position:
                 raise CorruptData(f"the copy of range {range_name(bounds.low)} does not fit the others")
             newest, horizon, covered = max(newest, view.frontier.position), max(horizon, view.horizon), bounds.high
-            _write(merged, chain(with_queue(contents(view, oldest.commit_ts, bounds), numbers), _dropped(view)))
+            versions = with_queue(stored_contents(view, oldest.commit_ts, bounds), numbers)
+            newer = _rows_at_horizon(view, oldest.commit_ts, bounds)
+            _write(merged, chain(_with_values(view, versions), newer, _dropped(view)))
         if oldest is None or covered < END_KEY:
             raise CorruptData(f"the range {range_name(covered)} is missing")
         _write(merged, iter([(META_KEY, msgspec.msgpack.encode(oldest)), (HORIZON_KEY, horizon.to_bytes(8))]))
@@ -66,6 +70,24 @@ def merge_ranges(path: Path, sources: Iterable[Source], events: Callable[[int, i
         if merged.frontier.position != newest:
             raise CorruptData(f"the events end at position {merged.frontier.position}, before position {newest}")
         merged.sizes.recount(merged.catalogs)
+
+
+def _with_values(view: StorageView, records: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the records, and once each the large values that they refer to."""
+    copied: set[bytes] = set()
+    for stored, value in records:
+        yield stored, value
+        if needed := references(stored[:-VERSION_LENGTH], value):
+            for each in needed - copied:
+                yield each, view.store.large_value(each, view.snapshot)
+            copied = needed
+
+
+def _rows_at_horizon(view: StorageView, after_us: int, bounds: Bounds) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the whole rows that a replay may be unable to build from patches, because earlier ones were collected."""
+    for stored, value in stored_contents(view, view.horizon, bounds) if view.horizon > after_us else ():
+        if timestamp_of(stored) > after_us and is_row_key(stored):
+            yield stored, view.store.whole(stored[:-VERSION_LENGTH], value, view.snapshot)
 
 
 def _write(view: StorageView, records: Iterator[tuple[bytes, bytes]]) -> None:

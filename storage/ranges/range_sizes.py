@@ -11,7 +11,8 @@ import heapq
 from collections.abc import Generator, Iterator
 
 from storage import steps
-from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, stored_under
+from storage.encoding.large_values import logical_bytes
+from storage.encoding.versions import ARCHIVE_PREFIX, VALUES_PREFIX, VERSION_LENGTH, stored_under
 from storage.view import StorageView
 
 KEYS_PER_STEP = 1500
@@ -19,14 +20,16 @@ KEYS_PER_STEP = 1500
 
 def size_bytes(view: StorageView) -> int:
     """Return the approximate size of a view's rows and index entries, including old versions. Reads no keys."""
-    return sum(view.sizes.version_bytes().values()) + sum(size for _, size in _archive_files(view))
+    # The files of large values have both current and superseded ones, so they only give another lower bound.
+    unarchived = max(sum(view.sizes.version_bytes().values()), sum(size for _, size in _files(view, VALUES_PREFIX)))
+    return unarchived + sum(size for _, size in _files(view, ARCHIVE_PREFIX))
 
 
-def _archive_files(view: StorageView) -> list[tuple[bytes, int]]:
-    """Return (a key in the file, size) for the files of the version archive, in key order."""
-    low, high = ARCHIVE_PREFIX + view.bounds.low, ARCHIVE_PREFIX + view.bounds.high
+def _files(view: StorageView, area: bytes) -> list[tuple[bytes, int]]:
+    """Return (a key in the file, size) for the files of the version archive or of large values, in key order."""
+    low, high = area + view.bounds.low, area + view.bounds.high
     return sorted(
-        (file["start_key"][len(ARCHIVE_PREFIX) : -VERSION_LENGTH], file["size"])
+        (file["start_key"][len(area) : -VERSION_LENGTH], file["size"])
         for file in view.written_database().live_files()
         if low <= file["start_key"] and file["end_key"] < high
     )
@@ -38,7 +41,8 @@ def middle_key(view: StorageView) -> Generator[None, None, bytes]:
     The generator yields every few milliseconds, and events may be applied in between. It reads part of one table or
     index. The result has no version suffix, so all versions of a key are on the same side.
     """
-    sizes, files, half = view.sizes.version_bytes(), _archive_files(view), size_bytes(view) // 2
+    sizes, files = view.sizes.version_bytes(), _files(view, ARCHIVE_PREFIX)
+    half = (sum(sizes.values()) + sum(size for _, size in files)) // 2
     below, middle, previous = 0, b"", b""
     for prefix in sorted(sizes):
         archived = [file for file in files if file[0].startswith(prefix)]
@@ -62,4 +66,4 @@ def middle_key(view: StorageView) -> Generator[None, None, bytes]:
 def _versions(view: StorageView, prefix: bytes) -> Iterator[tuple[bytes, int]]:
     """Yield (key, size) for each version of a table or index that is not archived."""
     for stored, value in stored_under(view.written_database(), prefix):
-        yield stored[:-VERSION_LENGTH], len(stored) - VERSION_LENGTH + len(value) if value else 0
+        yield stored[:-VERSION_LENGTH], len(stored) - VERSION_LENGTH + logical_bytes(stored, value) if value else 0

@@ -32,6 +32,7 @@ from storage import waiting
 from storage.cache.pages import pack
 from storage.cache.recent_writes import RecentVersions
 from storage.encoding import keys as encoding
+from storage.encoding.large_values import MARK
 from storage.optimizations import ENABLED
 from storage.pushdown import ENCODED_BYTES_MAX, Pushdown
 from storage.ranges.range_map import END_KEY, FIRST_KEY
@@ -148,7 +149,7 @@ class RemoteStore(SystemStore):
         return super().become_worker(), inherited
 
     def follow(self, events: Sequence[Event]) -> None:
-        """Update the caches for the next events, given with their writes to tables. Values may be `WITHHELD`."""
+        """Update the caches for the next events, with their writes to tables. Values may be `WITHHELD` or patches."""
         rows = self._rows
         for event in events:
             if event.more or event.part:
@@ -178,7 +179,7 @@ class RemoteStore(SystemStore):
                 waiting.require_waiting()
         written = self._written
         version = written.young.get(key) or written.older.get(key)
-        if version is not None and version[0] <= snapshot and version[1] != WITHHELD:
+        if version is not None and version[0] <= snapshot and WITHHELD != version[1] < MARK:
             return version[1] or None
         absent = None if version else self._absent.get(key[: encoding.PREFIX_LENGTH])
         if absent and absent.low <= key < absent.high and written.known_since <= absent.snapshot <= snapshot:
@@ -328,7 +329,7 @@ class RemoteStore(SystemStore):
             elif (
                 (version := self._written.find(key)) is not None
                 and version[0] <= snapshot <= self._frontier_ts
-                and version[1] != WITHHELD
+                and WITHHELD != version[1] < MARK
             ):
                 found[key, snapshot] = version
         if missing := [each for each in wanted if each not in found]:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +29,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import SYSTEM_KEYS
 from storage.encoding.messages import MESSAGES_STORAGE_ID, NOTIFICATIONS_STORAGE_ID
 from storage.encoding.versions import VERSION_LENGTH, inverted, key_of
-from storage.mvcc.store import StoredScan, VersionedStore
+from storage.mvcc.store import VersionedStore
 from storage.mvcc.table_sizes import TableSizes
 from storage.store import Scan
 from storage.view import NewStore, Seed, StorageView
@@ -179,9 +179,11 @@ class SystemStore(VersionedStore):
         self._require_history(low, snapshot)
         return super().scan(low, high, snapshot, reverse=reverse)
 
-    def dedicated_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
+    def dedicated_scan(
+        self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False, places: Collection[int] | None = None
+    ) -> Scan:
         self._require_history(low, snapshot)
-        return super().dedicated_scan(low, high, snapshot, reverse=reverse)
+        return super().dedicated_scan(low, high, snapshot, reverse=reverse, places=places)
 
 
 def open_system_view(

@@ -178,6 +178,13 @@ WITNESSES = {
     ),
     "jsonb_text_search": ("not members", "select id from u where jsonb_build_object(a, b) ?| array['1', '7']"),
     "merged_frames": ("_Overlaps.accumulator", "select id, max(b) over (order by id rows 9 preceding) from c"),
+    "large_values": (
+        "make_patch",
+        "drop table if exists wide",
+        "create table wide as select 1 as n, repeat('x', 9000) as body",
+        "update wide set n = 2",
+        "select * from wide",
+    ),
     "wide_columns": (
         "ColumnScan._known",
         "drop table if exists wide",

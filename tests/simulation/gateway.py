@@ -59,6 +59,7 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
     with (
         patch("frontend.offload.tasks.perf_counter", loop.time),
         patch("frontend.services.committer.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
+        patch("frontend.services.committer.UNCHANGED_BYTES_MIN", LARGE_TRANSACTION_BYTES),  # which must not be greater
         patch("frontend.services.committer.FRAGMENT_BYTES", FRAGMENT_BYTES),
         patch.multiple("frontend.services.locks.cluster_manager", CALM_SECONDS=0.5, MOVE_REQUESTS=5),
         patch("frontend.services.jobs.index_builds.ROWS_MAX", 6),

@@ -20,10 +20,13 @@ from typing import Any
 import pytest
 
 from journal.event import Event, Write, WriteKind
+from storage import view as view_module
 from storage.cache import column_pages, index_pages, read_cache, recent_writes, row_pages, tombstone_skip
-from storage.encoding import keys
+from storage.comparison import stored_contents
+from storage.encoding import keys, large_values
 from storage.encoding.rows import decode_stored, encode_row
-from storage.mvcc import logical_sizes, scans, sorted_loads, staged_writes
+from storage.encoding.versions import VALUES_PREFIX, stored_under
+from storage.mvcc import logical_sizes, scans, sorted_loads, staged_writes, value_store
 from storage.mvcc import store as mvcc
 from storage.store import Scan
 from storage.view import StorageView
@@ -42,6 +45,8 @@ TINY = (
     (row_pages, "ROWS_MIN", 0),
     (mvcc, "NEAR_ROWS", 3), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2),
     (logical_sizes, "KEYS_PER_STEP", 1),
+    (large_values, "UNCHANGED_BYTES_MIN", 12), (value_store, "SEPARATE_BYTES_MIN", 30),
+    (view_module, "SEPARATE_BYTES_MIN", 30),
 )  # fmt: skip
 
 
@@ -66,14 +71,19 @@ class History:
         writes: list[Write] = []
         for key in chosen:
             if chance.random() >= deleted:
-                value = encode_row([key, self.view.frontier.position])
+                long = [chance.choice("aaab") * size for size in (15, 40)] if chance.random() < 0.6 else [None, None]
+                value = encode_row([key, self.view.frontier.position, *long])
                 writes.append((key, value, int(WriteKind.UPDATE if key in rows else WriteKind.INSERT)))
             elif key in rows:
                 writes.append((key, b"", int(WriteKind.DELETE)))
         return writes
 
     def commit(self) -> None:
-        view, writes = self.view, self._writes()
+        view, whole, rows = self.view, self._writes(), seen(self.versions, self.view.snapshot)
+        writes = [
+            (key, large_values.make_patch(row, rows.get(key, b"")) if large_values.is_row_key(key) else row, kind)
+            for key, row, kind in whole
+        ]
         position = view.frontier.position + 1
 
         def part(number: int, more: bool, its_writes: list[Write]) -> Event:
@@ -93,7 +103,7 @@ class History:
                 view.unstage(position)
                 return
             view.publish(part(1, False, writes[-1:]))
-        for key, value, _ in writes:
+        for key, value, _ in whole:
             self.versions.setdefault(key, []).append((position * 10, value))
 
     def tidy(self) -> None:
@@ -146,8 +156,8 @@ class History:
             for get in (store.get, store.get_joined):
                 assert [get(key, snapshot) for key in wanted] == expected
         elif what == "columns":
-            low, places = chance.choice(TABLES), chance.choice([(0,), (1,), (0, 1)])
-            table = store.scan_columns(low, keys.successor(low), snapshot, places, [None, None])
+            low, places = chance.choice(TABLES), chance.choice([(0,), (1,), (0, 1), (2,), (1, 3)])
+            table = store.scan_columns(low, keys.successor(low), snapshot, places, [None] * 4)
             while not table.done:
                 found += table.fetch()
                 yield
@@ -177,6 +187,12 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
     try:
         for _ in range(2500):
             history.random.choice([history.commit, history.tidy, history.tidy, *[history.read] * 4])()
+        view = history.view
+        while view.move():
+            pass
+        versions = stored_contents(view, None, view.bounds)
+        needed = {each for stored, value in versions for each in value_store.references(stored[:-8], value)}
+        assert needed == dict(stored_under(view.written_database(), VALUES_PREFIX)).keys() != set()
     finally:
         history.reads.clear()
         history.view.close()

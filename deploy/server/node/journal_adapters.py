@@ -12,6 +12,7 @@ from journal.log.lookup import ReadableLog, place_of
 from journal.proposals.large_transaction import Chunk, LargeTransaction
 from journal.proposals.retry import retrying
 from journal.runtime.replica import Replica
+from storage import waiting
 
 if TYPE_CHECKING:
     from journal.remote.client import JournalClient
@@ -92,7 +93,7 @@ class HistoryAdapter:
 
 
 async def _yield_between(chunks: Iterator[Chunk]) -> AsyncIterator[Chunk]:
-    """Yield the chunks, letting other sessions run between them."""
-    for chunk in chunks:
+    """Yield the chunks, letting other sessions run between them. Building one may read from storage nodes."""
+    while (chunk := await waiting.call(next, chunks, None)) is not None:
         yield chunk
         await asyncio.sleep(0)

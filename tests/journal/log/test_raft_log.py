@@ -12,6 +12,7 @@ from __future__ import annotations
 import errno
 import socket
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given, settings
@@ -214,6 +215,18 @@ def test_a_zeroed_sector_in_the_middle_is_not_taken_for_a_torn_end() -> None:
     disk.open(SEGMENT).write(bytes(512), 1024)
     with pytest.raises(CorruptData, match="followed by records that were fsynced later"):
         opened(disk, segment_bytes=16384)
+
+
+def test_an_earlier_release_refuses_a_log_that_this_one_has_opened() -> None:
+    disk = SimulatedDisk()
+    earlier_release = patch("journal.log.raft_log.FORMAT_VERSION", 1)
+    with earlier_release:
+        log = opened(disk)
+        log.add(b"\x10entry", 1, 1)
+        log.fsync()
+    assert opened(disk).entry(1) == opened(disk).entry(1) == log.entry(1)
+    with earlier_release, pytest.raises(UnknownFormat, match="Raft log format 2, expected 1"):
+        opened(disk)
 
 
 def test_newer_format_is_refused() -> None:
