@@ -458,6 +458,14 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "column_pages": TPCH[6],
     "wide_columns": sql("? over 2,000 documents", "SELECT count(*) FROM event WHERE doc ? 'coupon'", _EVENTS),
+    "large_values": script(
+        "update of an integer in one of 200 rows of 50 kB, and its sum",
+        "UPDATE attachment SET n = n + 1 WHERE id = 1",
+        "SELECT sum(n) FROM attachment",
+    )._replace(
+        setup="CREATE TABLE attachment (id int PRIMARY KEY, n int, body text); "
+        "INSERT INTO attachment SELECT i, 0, repeat(md5(i::text), 1600) FROM generate_series(1, 200) i"
+    ),
     "batched_reads": APPLICATIONS["orders of a week"],
     "storage_pushdown": sql(
         "20 of 100,000 rows without an index, at a gateway; all nodes together",
@@ -465,6 +473,12 @@ WORKLOADS: dict[str, Workload] = {
         "CREATE TABLE visit AS SELECT i AS id, i % 5000 + 1 AS product_id, md5(i::text) AS session, now() AS at "
         "FROM generate_series(1, 100000) i",
     )._replace(needs_gateway=True),
+    "bloom_filters": sql(
+        "look up a missing uuid among 50,000 rows of 1 kB",
+        "SELECT body FROM upload WHERE id = md5('missing' || {order})::uuid",
+        "CREATE TABLE upload (id uuid PRIMARY KEY, body text); "
+        "INSERT INTO upload SELECT md5(i::text)::uuid, repeat(md5(i::text), 32) FROM generate_series(1, 50000) i",
+    ),
     "tombstone_skip": sql(
         "job queue: poll for the oldest job after 2,000 were done",
         "SELECT * FROM job ORDER BY id LIMIT 1",

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX
+from storage.encoding.versions import ARCHIVE_PREFIX, AREAS
 
 BYTES_MIN = 128 << 10
 """Fewer deleted bytes are not worth a flush."""
@@ -58,6 +58,11 @@ class DeletedRanges:
         batch.delete_range(prefix, keys.successor(prefix))
         self.note(prefix, keys.successor(prefix), size_bytes + _RANGE_DELETION_BYTES)
 
+    def delete_relation(self, batch: Any, prefix: bytes, size_bytes: int) -> None:
+        """Like `delete_prefix`, for a table or index. Its bytes may be in rows or in large values, but not archived."""
+        for area in AREAS:
+            self.delete_prefix(batch, area + prefix, 0 if area == ARCHIVE_PREFIX else size_bytes)
+
     def note_keys(self, deleted: Mapping[bytes, bytes]) -> None:
         """Count deleted values, given by stored key."""
         rest = sorted(deleted)
@@ -93,9 +98,9 @@ class DeletedRanges:
             allowed_bytes = deleted.total_bytes * REWRITE_FACTOR
             return allowed_bytes >= least_bytes and allowed_bytes >= deleted.file_bytes(files)
 
-        if is_worthwhile(whole := _union(quiet.values())):  # many small tables may share their files
-            return [whole]
         taken = [quiet.pop(key) for key in self._quiet if is_worthwhile(quiet[key])]
+        if quiet and is_worthwhile(rest := _union(quiet.values())):  # many small tables may share their files
+            return [*taken, rest]
         for each in quiet.values():
             each.unflushed_bytes = 0
         self._ranges |= quiet
@@ -103,7 +108,7 @@ class DeletedRanges:
 
 
 def _place(stored: bytes) -> bytes:
-    return stored[: keys.PREFIX_LENGTH * (2 if stored.startswith(ARCHIVE_PREFIX) else 1)]
+    return stored[: keys.PREFIX_LENGTH * (2 if stored.startswith(AREAS[1:]) else 1)]
 
 
 def _union(ranges: Iterable[DeletedRange]) -> DeletedRange:

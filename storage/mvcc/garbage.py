@@ -22,9 +22,12 @@ from rocksdict import WriteBatch
 
 from storage import steps
 from storage.encoding import keys
+from storage.encoding.large_values import MARK, decode_abridged, whole_bytes
 from storage.encoding.versions import (
     ARCHIVE_PREFIX,
+    LIMITED,
     VERSION_LENGTH,
+    newest_version,
     stored_between,
     timestamp_of,
     versions_of,
@@ -34,6 +37,7 @@ from storage.mvcc import version_archive
 from storage.mvcc.logical_sizes import Sizes, VersionBytes
 from storage.mvcc.row_counts import RowCounts, record_key
 from storage.mvcc.staged_writes import QUEUE_PREFIX, StagedWrites, decode_keys
+from storage.mvcc.value_store import references
 
 DROPPED_PREFIX = keys.prefix(0, 2)
 DROPPED_INDEXES_PREFIX = keys.prefix(0, 10)
@@ -215,13 +219,12 @@ class GarbageCollector:
             self._row_counts.forget(storage_id)
             batch.delete(record_key(storage_id))
         self._staged.forget(prefix, batch)
-        self._deleted.delete_prefix(batch, prefix, self._sizes.forget(prefix, batch))
-        self._deleted.delete_prefix(batch, ARCHIVE_PREFIX + prefix, 0)  # its versions have expired before it
+        self._deleted.delete_relation(batch, prefix, self._sizes.forget(prefix, batch))
 
     def _collect_key(self, key: bytes, superseded_at: int, found: dict[bytes, bytes]) -> int:
         """Add to `found` the versions of `key` before `superseded_at`, and that version too if it is a tombstone.
 
-        Returns the size of the values that were read.
+        Their large values are added too, unless they are still needed. Returns the size of the values that were read.
         """
         size = 0
         for stored, value in versions_of(self._database, key, superseded_at):
@@ -230,4 +233,17 @@ class GarbageCollector:
             size += len(value)
             if timestamp_of(stored) < superseded_at or not value:
                 found[stored] = value
+                if value >= MARK:
+                    for released in self._released(key.removeprefix(ARCHIVE_PREFIX), value, superseded_at):
+                        found[released] = b""
+                        self._deleted.note(
+                            released, released, whole_bytes(value) // len(decode_abridged(value).suffixes)
+                        )
         return size
+
+    def _released(self, key: bytes, value: bytes, superseded_at: int) -> set[bytes]:
+        """Return the stored keys of the large values that a version has, and the one that superseded it has not."""
+        database, iterator = self._database, self._database.iter(read_opt=LIMITED)
+        newer = newest_version(iterator, database, key, superseded_at)
+        newer = newer or newest_version(iterator, database, ARCHIVE_PREFIX + key, superseded_at)
+        return references(key, value) - references(key, newer[1] if newer else b"")

@@ -44,7 +44,9 @@ from journal.value_chunks import ChunkAssembler
 from storage import steps
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
+from storage.encoding.large_values import MARK, logical_bytes, whole_bytes
 from storage.encoding.versions import (
+    AREAS,
     DIRECT_LOAD_SUFFIX,
     SENTINEL,
     damage,
@@ -59,6 +61,7 @@ from storage.mvcc.row_counts import tally_of, tally_of_kinds
 from storage.mvcc.scans import PinnedDatabase, StagedLayer
 from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished
 from storage.mvcc.store import VersionedStore
+from storage.mvcc.value_store import ValueWriter, needs_writer
 from storage.optimizations import ENABLED
 
 QUEUE_PREFIX = keys.prefix(0, 1)
@@ -153,6 +156,8 @@ class StagedWrites:
         prefix = staged.prefix
         is_in_place = staged.is_in_place
         whole = staged.joiner.join(writes)
+        if whole and needs_writer(whole):
+            whole = self._stage_values(txid, staged, whole)
         if not whole or (ENABLED.sorted_loads and self._stage_sorted(staged, whole)):
             return
         staged.loader.finish()
@@ -178,6 +183,24 @@ class StagedWrites:
         staged.tally.update(tally_of(whole))
         add_bytes(staged.sizes, whole)
         write_batch(self._database, batch)
+
+    def _stage_values(self, txid: int, staged: _Staged, writes: list[Write]) -> list[Write]:
+        """Return the writes with stubs for directly loaded rows, and count the bytes that stubs and patches leave out.
+
+        A layer has its rows as they are in the event, because their commit timestamp is not known yet.
+        """
+        batch = WriteBatch(raw_mode=True)
+        for place in {key[: keys.PREFIX_LENGTH] for key, _, _ in writes} - staged.is_in_place.keys():
+            staged.is_in_place[place] = self._reserve_direct_load(place, txid, batch)
+        write_batch(self._database, batch)
+        writer, found = ValueWriter(self._database, ()), []
+        for key, value, kind in writes:
+            place = key[: keys.PREFIX_LENGTH]
+            stored = writer.store(key, value, 0) if staged.is_in_place[place] and value < MARK else value
+            if stored >= MARK:
+                staged.sizes[place] += logical_bytes(key, stored) - len(stored)
+            found.append((key, stored, kind))
+        return found
 
     def _stage_sorted(self, staged: _Staged, writes: list[Write]) -> bool:
         """Store the writes and return True if they are ascending rows or entries of one table or index."""
@@ -233,7 +256,7 @@ class StagedWrites:
         """Delete the directly loaded rows under these prefixes and release their reservations."""
         for place in places:
             staged = self._staged[self.direct_loaders.pop(place)]
-            self.deleted.delete_prefix(batch, place, bytes_of(staged.sizes.get(place, 0)))
+            self.deleted.delete_relation(batch, place, bytes_of(staged.sizes.get(place, 0)))
             batch.delete(DIRECT_LOADS_PREFIX + place)
         self.store.release()  # its iterator may still see the rows, and another transaction may reuse the prefix
 
@@ -357,12 +380,11 @@ class StagedWrites:
             return 0
         layer = self.store.layers[-1]
         if self._moving is None:
-            self._moving = steps.split(self._database.items(from_key=layer.prefix), ROWS_PER_STEP)
+            self._moving = self._steps_of(layer)
             self._moved = self._moved_bytes = 0
         pairs = next(self._moving, None)
         if pairs is None:
             raise damage(self._database, layer.prefix)
-        self._moved_bytes += sum(map(len, chain.from_iterable(pairs)))
         if ENABLED.sorted_loads and self._move_sorted(layer, pairs):
             self._moved += 1
             return len(self.store.layers)
@@ -402,6 +424,21 @@ class StagedWrites:
         self.store.release()
         return len(self.store.layers)
 
+    def _steps_of(self, layer: StagedLayer) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield the pairs of a layer for each step, with stubs for the rows whose large values it has just stored."""
+        length, end = len(layer.prefix), layer.prefix + SENTINEL
+        for pairs in steps.split(self._database.items(from_key=layer.prefix), ROWS_PER_STEP):
+            self._moved_bytes += sum(map(len, chain.from_iterable(pairs)))
+            if not needs_writer(pairs):
+                yield pairs
+                continue
+            for some in steps.split(pairs, ROWS_PER_STEP, whole_bytes):
+                store = ValueWriter(self._database, ()).store
+                yield [
+                    (key, store(key[length:], value[:-1], layer.commit_ts) + value[-1:] if key < end else value)
+                    for key, value in some
+                ]
+
     def _move_sorted(self, layer: StagedLayer, pairs: list[tuple[bytes, bytes]]) -> bool:
         """Move these pairs of a layer and return True if they are new keys of one table or index that is idle.
 
@@ -435,7 +472,8 @@ class StagedWrites:
             place = stored[len(DIRECT_LOADS_PREFIX) :]
             commit_ts = _U64.unpack(value)[0]
             if commit_ts == _UNPUBLISHED:
-                self._delete_abandoned(place, keys.successor(place), batch)
+                for area in AREAS:
+                    self._delete_abandoned(area + place, area + keys.successor(place), batch)
                 batch.delete(stored)
             else:
                 self.store.direct_loads[place] = commit_ts
@@ -452,14 +490,14 @@ class StagedWrites:
             queue = QUEUE_PREFIX + _U64.pack(layer.commit_ts)
             batch.delete_range(queue + _U64.pack(_MOVED_PART), keys.successor(queue))
         for high in [*sorted(layer.prefix for layer in published), keys.successor(LAYERS_PREFIX)]:
-            if any(stored_between(self._database, low, high)):
-                self._delete_abandoned(low, high, batch)
+            self._delete_abandoned(low, high, batch)
             low = keys.successor(high)
         write_batch(self._database, batch)
 
     def _delete_abandoned(self, low: bytes, high: bytes, batch: WriteBatch) -> None:
-        batch.delete_range(low, high)
-        self.deleted.note(low, high, DeletedRange(low, high).file_bytes(self._database.live_files()))
+        if any(stored_between(self._database, low, high)):
+            batch.delete_range(low, high)
+            self.deleted.note(low, high, DeletedRange(low, high).file_bytes(self._database.live_files()))
 
     def forget(self, dropped: bytes, batch: WriteBatch) -> None:
         """Add to `batch` the deletion of the direct-load records of a dropped table or index.

@@ -12,12 +12,14 @@ and only if their snapshot includes its event.
 
 **Version archive.** Versions superseded some time ago are in a separate key range (`storage.mvcc.version_archive`),
 which only reads at older snapshots consult.
+
+**Large values** may be stored apart from their rows (`storage.mvcc.value_store`). Every read fills them in.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import takewhile
 from typing import Any
 
@@ -30,7 +32,8 @@ from storage.cache.recent_writes import RecentVersions
 from storage.cache.row_pages import RangeScan
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
-from storage.encoding import keys
+from storage.encoding import keys, large_values
+from storage.encoding.large_values import MARK, apply_patch, decode_abridged, is_abridged, with_values
 from storage.encoding.versions import (
     ARCHIVE_PREFIX,
     FILTERED,
@@ -38,6 +41,7 @@ from storage.encoding.versions import (
     LIMITED,
     SENTINEL,
     VERSION_LENGTH,
+    DamagedView,
     inverted,
     newest_version,
     versions_of,
@@ -53,9 +57,11 @@ from storage.mvcc.scans import (
     backward,
     forward,
 )
+from storage.mvcc.value_store import WholeRows, may_be_abridged, value_key
 from storage.optimizations import ENABLED
 from storage.store import ProjectedScan, SampledScan, StorageNodes
 from storage.store import Scan as AnyScan
+from storage.waiting import ReadFailed
 
 ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables and files from being freed
 STEPS_TRIED = 8  # after this many non-adjacent keys in a row, stop trying next() before seek()
@@ -91,12 +97,14 @@ class VersionedStore:
         estimate_bytes: `TableSizes.estimate_bytes`. It is set together with `count_rows`.
         archived_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
             also read the version archive.
+        collected_us: Commit timestamp (µs) before which this storage view may lack versions.
         remote_horizon: Commit timestamp (µs) before which all replicas of some range lack versions. 0 if it is local.
     """
 
     __slots__ = (
-        "_filtered", "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
-        "estimate_bytes", "first_live_keys", "layers", "recent", "remote_horizon", "written_since_publish",
+        "_filtered", "_iterator", "_iterator_age", "archived_us", "cache", "collected_us", "count_rows", "database",
+        "direct_loads", "estimate_bytes", "first_live_keys", "layers", "recent", "remote_horizon",
+        "written_since_publish",
     )  # fmt: skip
 
     is_remote = False
@@ -112,38 +120,76 @@ class VersionedStore:
         self.direct_loads: dict[bytes, int] = {}
         self.count_rows: Callable[[int, int], int | None] = _is_unknown
         self.estimate_bytes: Callable[[int], int]
-        self.archived_us = self.remote_horizon = 0
+        self.archived_us = self.collected_us = self.remote_horizon = 0
         self._iterator: Any = None
         self._filtered: Any = None  # a second shared iterator, which skips files by their Bloom filters
         self._iterator_age = 0  # events applied since the iterator was created
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of `key` (without version suffix) at `snapshot`, or None if absent or deleted."""
-        recent = self.recent
-        version = recent.young.get(key) or recent.older.get(key)
-        iterator = self._iterator
+        version = self.recent.young.get(key) or self.recent.older.get(key)
         if version is not None:
-            if version[0] <= snapshot:
-                return version[1] or None
-            iterator = None
+            commit_ts, value = version
+            if commit_ts <= snapshot and value < large_values.MARK:
+                return value or None
+            self._iterator = None
         if self.layers or snapshot < self.archived_us or key[_LAST_FILTERED]:
-            version = self._stored_version(key, snapshot, version is not None, snapshot < self.archived_us)
-            return (version[1] or None) if version is not None else None
-        if iterator is None:
-            iterator = self._renew()
+            version = self._stored_version(key, snapshot, in_archive=snapshot < self.archived_us)
+            return (self._filled(key, version, snapshot) or None) if version is not None else None
+        iterator = self._iterator or self._renew()
         iterator.seek(key + _pack(~snapshot))
         found = iterator.key()
-        if found is None or found[_WITHOUT_VERSION] != key:
-            if found is None:
-                return self._get_bounded(key, snapshot)
+        if found is None:
+            return self._get_bounded(key, snapshot)
+        if found[_WITHOUT_VERSION] != key:
             return None
-        return iterator.value() or None
+        value = iterator.value()
+        return value or None if value < MARK else self.whole(key, value, snapshot)
+
+    def whole(self, key: bytes, value: bytes, snapshot: int, places: Collection[int] | None = None) -> bytes:
+        """Fill in the large values that the version of `key` at `snapshot` leaves out, as stored or as in its event.
+
+        Args:
+            places: The positions of the only values that the caller uses, or None. Other large values may then be NULL.
+
+        Raises:
+            ReadFailed: 72000 if they have been collected, which an open scan alone does not prevent.
+        """
+        if not is_abridged(key, value):
+            return value
+        row, suffixes = decode_abridged(value)
+        found = {}
+        for place, suffix in suffixes.items():
+            if places is None or place in places:
+                if not suffix:
+                    return self._required(self.get(key, snapshot), snapshot)
+                found[place] = self.large_value(value_key(key, suffix, place), snapshot)
+        return with_values(row, found) if found else row
+
+    def large_value(self, stored: bytes, snapshot: int) -> bytes:
+        """Return the large value with this stored key, for a version at `snapshot`. Raises the errors of `whole`."""
+        get = self.database.get
+        try:
+            value = get(stored)
+        except Exception as error:
+            if type(error) is not Exception:  # which is what rocksdict raises
+                raise
+            raise DamagedView(f"view {self.database.path()}: {error}") from error
+        return self._required(value, snapshot)
+
+    def _required(self, value: bytes | None, snapshot: int) -> bytes:
+        if value is not None:
+            return value
+        if snapshot < self.collected_us:
+            raise ReadFailed("snapshot too old", sqlstate="72000")
+        raise DamagedView(f"view {self.database.path()}: a large value of a row is missing")
 
     def _get_bounded(self, key: bytes, snapshot: int) -> bytes | None:
         """Read a key at which the shared iterator has given up or failed."""
         if self._iterator_age:
             self.release()  # it also steps over the keys that were written after its creation
-        return next((value for _, value in versions_of(self.database, key, snapshot)), None) or None
+        _, value = next(versions_of(self.database, key, snapshot), (key, b""))
+        return self.whole(key, value, snapshot) or None
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of `key` at `snapshot`, or None if absent or deleted, using and filling the row cache.
@@ -192,8 +238,8 @@ class VersionedStore:
                 else:
                     missing.append(key)
         missing.sort()
-        for key, value in zip(missing, self._get_ascending(missing, snapshot), strict=True):
-            found[key] = value
+        for key, stored in zip(missing, self._get_ascending(missing, snapshot), strict=True):
+            found[key] = value = stored if stored is None or stored < MARK else self.whole(key, stored, snapshot)
             if value is not None and table_cache is not None:
                 cache.keep_row(table_cache, key, value)
         return [value or found[key] for key, value in zip(keys, known, strict=True)]
@@ -291,7 +337,7 @@ class VersionedStore:
         if known is not None:
             return known
         for key in keys:
-            version = self.get_version(key, newest)
+            version = self._stored_version(key, newest)
             if version is not None and version[0] > snapshot:
                 return True
         return False
@@ -307,27 +353,37 @@ class VersionedStore:
 
         A tombstone is returned with the value b"".
         """
-        version = self.recent.find(key)
-        if version is not None and version[0] <= snapshot:
-            return version
-        return self._stored_version(key, snapshot, version is not None, self.archived_us > 0)
+        version = self._stored_version(key, snapshot)
+        return (version[0], self._filled(key, version, snapshot)) if version is not None else None
 
-    def _stored_version(self, key: bytes, snapshot: int, is_recent: bool, in_archive: bool) -> tuple[int, bytes] | None:
-        """Return `get_version` from RocksDB. The shared iterators may lack versions of a key that `is_recent`."""
-        if is_recent:
-            self.release()
+    def _filled(self, key: bytes, version: tuple[int, bytes], snapshot: int) -> bytes:
+        """Return the whole value of a result of `_stored_version`."""
+        commit_ts, value = version
+        if not is_abridged(key, value):
+            return value
+        if all(decode_abridged(value).suffixes.values()):
+            return self.whole(key, value, snapshot)
+        return apply_patch(value, self.get(key, commit_ts - 1))
+
+    def _stored_version(self, key: bytes, snapshot: int, *, in_archive: bool = True) -> tuple[int, bytes] | None:
+        """Return the same as `get_version`, except that the value may be a stub, or a patch from a layer."""
+        version = self.recent.find(key)
+        if version is not None and version[0] <= snapshot and version[1] < MARK:
+            return version
+        if version is not None:
+            self.release()  # the shared iterators may lack versions of this key
         if key[_LAST_FILTERED] and ENABLED.bloom_filters:
             iterator = self._filtered = self._filtered or self.database.iter(read_opt=FILTERED)
         else:
             iterator = self._iterator or self._renew()
         version = newest_version(iterator, self.database, key, snapshot)
-        if version is None and in_archive:
+        if version is None and in_archive and self.archived_us:
             version = newest_version(iterator, self.database, ARCHIVE_PREFIX + key, snapshot)
         if version is not None and not version[0]:
             committed = self.direct_loads.get(key[: keys.PREFIX_LENGTH])  # None: the direct load has not committed
             version = (committed, version[1]) if committed is not None and committed <= snapshot else None
         for layer in self.layers:
-            if layer.commit_ts <= snapshot and (version is None or version[0] < layer.commit_ts):
+            if layer.commit_ts <= snapshot and (version is None or version[0] <= layer.commit_ts):
                 value = layer.find(key)
                 if value is not None:
                     return layer.commit_ts, value
@@ -357,7 +413,7 @@ class VersionedStore:
             added: For every column of the table, its value in rows written before the column was added.
         """
         if snapshot < self.archived_us or not ENABLED.column_pages:
-            return RowScan(self.dedicated_scan(low, high, snapshot), places, added)
+            return RowScan(self.dedicated_scan(low, high, snapshot, places=places), places, added)
         return ColumnScan(self, low, high, snapshot, places, added)
 
     def sample(self, storage: int, snapshot: int, rows: int) -> SampledScan | None:
@@ -371,11 +427,17 @@ class VersionedStore:
             return self._renew()
         return self._iterator
 
-    def dedicated_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
+    def dedicated_scan(
+        self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False, places: Collection[int] | None = None
+    ) -> AnyScan:
         """Start a scan of the (key, value) pairs visible at `snapshot` with low <= key < high.
 
         Unlike `scan`, it always creates its own RocksDB iterator, which costs as much as reading a few dozen rows.
+        With `places`, it reads large values only at those positions of a table's rows (see `whole`).
         """
+        return WholeRows(self._stored_scan(low, high, snapshot, reverse=reverse), self.whole, snapshot, places)
+
+    def _stored_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool) -> AnyScan:
         database = self.database
         kind = ReverseScan if reverse else Scan
         if snapshot < self.archived_us:
@@ -387,7 +449,7 @@ class VersionedStore:
             return MergedScan(ArchiveScan(archived), current, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints
-        scan: StoredScan = (
+        scan: AnyScan = (
             ReverseScan(database, low, high, snapshot)
             if reverse
             else Scan(database, low, high, snapshot, first_live_keys)
@@ -426,12 +488,12 @@ class SharedIteratorScan:
         self._high = high or SENTINEL
         self._snapshot = snapshot
         self._reverse = reverse
-        self._rest: StoredScan | None = None
+        self._rest: AnyScan | None = None
         self._seen: Sequence[tuple[bytes, bytes]] | None = ()  # the pairs so far, while `_near` returns them
         self._after: bytes | None = None  # where they end
         self.done = False
 
-    def _go_on(self) -> StoredScan:
+    def _go_on(self) -> AnyScan:
         """Return the scan for the rows after those of `_near`, creating it if necessary."""
         if self._rest is None:
             assert self._after is not None
@@ -469,7 +531,12 @@ class SharedIteratorScan:
                 found, after = backward(iterator, database, low, self._after or high, suffix, stop - start)
             else:
                 found, after = forward(iterator, database, self._after or low, high, suffix, stop - start)
-            if newest <= snapshot and (found or after is None) and not store.layers and high == keys.successor(low):
+            if may_be_abridged(found):  # Each of these rows may have any size, so a dedicated scan takes the others.
+                key, value = found[0]
+                if len(found) > 1:
+                    after = key if reverse else key + AFTER_VERSIONS
+                found = [(key, store.whole(key, value, snapshot))]
+            elif newest <= snapshot and (found or after is None) and not store.layers and high == keys.successor(low):
                 store.cache.keep_range(low, CachedRange(high, newest, (*seen, *found), after), reverse=reverse)
         self._after, self.done = after, after is None
         # A short batch has met deleted or wide rows, which a dedicated scan handles better.
@@ -495,6 +562,3 @@ class SharedIteratorScan:
         more = rest.fetch(limit)
         self.done = rest.done
         return found + more if found else more
-
-
-StoredScan = SharedIteratorScan | Scan | ReverseScan | MergedScan | EntryScan

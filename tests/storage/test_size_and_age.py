@@ -20,6 +20,7 @@ from journal.event import Write, WriteKind
 from storage import view_files
 from storage.before_images import BeforeImages
 from storage.encoding import keys
+from storage.encoding.rows import encode_row
 from storage.encoding.versions import SKIPPED_MAX
 from storage.maintenance import free_space
 from storage.optimizations import ENABLED
@@ -165,8 +166,11 @@ def test_files_without_filters_are_read(tmp_path: Path, monkeypatch: pytest.Monk
                 commit(view, written[-1:], b"row")
 
 
-def large_rows(prefix: bytes, count: int) -> list[Write]:
-    return [(key(n, prefix), random.Random(n).randbytes(20_000), int(WriteKind.INSERT)) for n in range(count)]
+def large_rows(prefix: bytes, count: int, columns: int = 5) -> list[Write]:
+    """Return inserts of 20 kB. A single column is so large that it is stored apart from its row."""
+    new = random.Random(prefix).randbytes
+    rows = [encode_row([new(20_000 // columns) for _ in range(columns)]) for _ in range(count)]
+    return [(key(n, prefix), row, int(WriteKind.INSERT)) for n, row in enumerate(rows)]
 
 
 def settled_files(view: StorageView) -> dict[str, int]:
@@ -178,9 +182,10 @@ def settled_files(view: StorageView) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("way", ["drop", "truncate", "delete", "abort", "abort in a new table"])
-def test_space_returns_without_further_writes(view: StorageView, way: str) -> None:
+@pytest.mark.parametrize("columns", [1, 5])
+def test_space_returns_without_further_writes(view: StorageView, way: str, columns: int) -> None:
     view.apply([catalog_event(1, table_record(storage=1000))])
-    rows = large_rows(keys.prefix(1002, 0) if "new" in way else ROWS, 50)
+    rows = large_rows(keys.prefix(1002, 0) if "new" in way else ROWS, 50, columns)
     view.apply([event(2, large_rows(OTHER, 5) + ([] if "abort" in way else rows))])
     if "abort" in way:
         view.stage(9, rows)
