@@ -87,7 +87,7 @@ def test_a_worker_does_not_free_an_earlier_state_of_the_database(tmp_path: Path,
     with closing(StorageView(tmp_path / "view")) as view:
         database = view.written_database()
         scan = kind(database, b"\x01", b"\x02", 1)
-        database[b"\x03"] = b""
+        database.put(b"\x03", b"")
         database.flush()
         kept = inherited_iterators()
         while not scan.done:

@@ -191,7 +191,7 @@ def test_values_follow_their_rows_through_a_split_and_a_join(tmp_path: Path) -> 
         [*join_views(left, right)]
         left.frontier = left.frontier._replace(format="boreal partial view 1")
     with closing(StorageView(tmp_path / "left", bounds=Bounds(FIRST_KEY, END_KEY))) as view:
-        assert b"view 1" in view.written_database()[META_KEY]
+        assert b"view 1" in view.written_database().raw[META_KEY]
         commit(view, "small")
         assert (read(view, 1), read(view, 3), count(view)) == (rows(1), rows(3), 4)
         assert finish(view.sizes.measure_sizes())[LOW] == sum(len(key + row) for key, row in rows(3).items())
