@@ -47,7 +47,7 @@ NO_PROVENANCE: Provenance = (0, "", "")
 
 FORMAT_VERSION = 1
 RELATION_BYTES = 4
-"""Length of the relation prefix of every key. Bulk transactions are checked for conflicts by this prefix."""
+"""Length of the relation prefix of every key. Bulk transactions without key hashes are checked by it."""
 
 OVER_QUOTA = "the account has reached its storage quota"
 """The reason of a DISK_FULL verdict that a quota has caused."""
@@ -147,7 +147,8 @@ class Fragment(msgspec.Struct, array_like=True, gc=False):
         keys_count: Number of writes and locks that count toward the limit for a bulk transaction.
         relations: The pairs that a bulk transaction is checked by: (4-byte relation prefix, strongest `LockStrength`
             that this fragment's writes and locks request in that relation). If whole keys are listed instead of a
-            prefix, they are the only keys of that relation that the transaction accesses.
+            prefix, they are the only keys of that relation that the transaction accesses. The last fragments may have
+            (block, KEY_HASHES) pairs instead (`journal.adjudication.key_hashes`).
         packed: A list[Write] as msgpack (see `decode_writes`). It is passed unchanged to the event log and storage
             views.
         locks: Additional row locks.
@@ -203,8 +204,8 @@ class Event(msgspec.Struct, array_like=True, gc=False):
         part: Part number 0, 1, 2 … within a large transaction, otherwise 0.
         more: True if further parts follow. The event is complete, and may become visible, when this is False.
         relations: The (relation prefix, LockStrength) pairs that a bulk transaction was checked by. Set on its first
-            part and empty otherwise. The keys of a bulk event are not tracked individually.
-        bulk: Whether the transaction was checked per relation. Set on every part.
+            part. A part also has the blocks of key hashes that its fragment had.
+        bulk: Whether the transaction was checked by key hashes or per relation. Set on every part.
         writes: The writes in the order in which they must be applied, one per row.
         previous_hash: The hash chain value before this part.
         hash: SHA-256 over previous_hash and the encoded body.

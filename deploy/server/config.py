@@ -381,8 +381,8 @@ class LimitSettings(msgspec.Struct, frozen=True):
     """Limits on transactions, connections, memory and forked workers.
 
     Attributes:
-        conflict_window_seconds: Maximum time between a SERIALIZABLE transaction's snapshot and its COMMIT, if other
-            transactions write in the meantime. Members with different values refuse each other. To change it, stop the
+        conflict_window_seconds: How long the members remember changed keys. An older transaction is checked for
+            conflicts by its own node. Members with different values refuse each other. To change it, stop the
             clients, let all members catch up, and stop them all cleanly first.
         transaction_bytes_max: Maximum size of the rows and index entries that one transaction may write. Most of a
             large transaction is written to disk before it commits, on this node and in the journals of all members.

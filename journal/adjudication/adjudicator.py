@@ -20,12 +20,13 @@ local adjudicator before proposing it (`renew_snapshot`), and advances its snaps
 conflict. Until then, the adjudicator retains the events that the transaction needs (`kept_since`), as far as `keys_max`
 allows.
 
-**Bulk transactions.** A transaction with more than `bulk_keys_max` keys is checked per relation. It conflicts with
-accesses to its relations after its snapshot, and transactions with older snapshots that access those relations conflict
-with it. A relation is the 4-byte prefix of a key and is stored in the same dictionaries as the keys, which are always
-longer. For system relations, a bulk transaction lists individual keys instead (`Fragment.relations`). Otherwise, two
-transactions that each create and fill a table would conflict on the catalog. Any proposal can also lock a relation, as
-LOCK TABLE does. That fails later commits with older snapshots; to conflict with earlier ones, it needs a range too.
+**Bulk transactions** have more than `bulk_keys_max` keys, and are checked by the hashes of those
+(`journal.adjudication.key_hashes`). One without hashes is checked per relation: it conflicts with accesses to its
+relations after its snapshot, and transactions with older snapshots that access those relations conflict with it. A
+relation is the 4-byte prefix of a key and is stored in the same dictionaries as the keys, which are always longer. For
+system relations, a bulk transaction lists individual keys instead (`Fragment.relations`). Otherwise, two transactions
+that each create and fill a table would conflict on the catalog. Any proposal can also lock a relation, as LOCK TABLE
+does. That fails later commits with older snapshots; to conflict with earlier ones, it needs a range too.
 
 **SERIALIZABLE** adds the keys and ranges that were read: any later write to them is a conflict (backward validation).
 
@@ -40,7 +41,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate, chain
+from itertools import accumulate, chain, compress
 from typing import NamedTuple, Protocol
 
 from journal.adjudication.conflict_keys import (
@@ -57,7 +58,19 @@ from journal.adjudication.conflict_keys import (
     strengths_of,
 )
 from journal.adjudication.generations import FEW_KEYS, NEVER, Generations, LastAccesses, Touched
-from journal.event import RELATION_BYTES, Event, Lock, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
+from journal.adjudication.key_hashes import KEY_HASHES, KeyHashes
+from journal.event import (
+    FIRST_TABLE,
+    RELATION_BYTES,
+    Event,
+    Lock,
+    LockStrength,
+    Outcome,
+    Proposal,
+    Verdict,
+    Write,
+    WriteKind,
+)
 from journal.settings import BULK_KEYS_MAX_DEFAULT, WINDOW_US_DEFAULT
 
 LOCK_OF_STRENGTH = {
@@ -107,6 +120,11 @@ class StagedFragments(Protocol):
         """Return all keys that the fragments write or lock, or None if the keys are not kept in memory."""
         ...
 
+    @property
+    def hashes(self) -> KeyHashes:
+        """Return the hashes of all keys in tables, including those of the proposal. Empty if none were sent."""
+        ...
+
     def writes(self) -> Iterator[KeyAccesses]:
         """Yield the keys and kinds of the writes, one fragment at a time."""
         ...
@@ -120,7 +138,7 @@ class _Large(NamedTuple):
     """An event whose keys are not in the per-key dictionaries, because inserting them would delay every COMMIT."""
 
     commit_ts: int
-    keys: TouchedKeys
+    keys: TouchedKeys | KeyHashes
 
 
 def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, list[Lock]]:
@@ -160,7 +178,7 @@ class Adjudicator:
     Args:
         position, commit_ts: Position and commit timestamp of the last event already in the event log.
         window_us: Maximum age of a snapshot, in log time.
-        bulk_keys_max: A transaction with more keys than this is checked per relation.
+        bulk_keys_max: A transaction with more keys than this is a bulk transaction.
         keys_max: Above this many tracked keys, the oldest are pruned early. They can be reloaded.
         history: Callback that reloads events. Without it, the state must be complete (see `restore`).
         removed_through: Callback that returns the commit timestamp (µs) of the last event that `history` no longer has.
@@ -197,6 +215,7 @@ class Adjudicator:
         self._catalog_since = 0  # schema changes are known after both this timestamp and `known_since`
         self._recent = Generations()
         self._large: deque[_Large] = deque()
+        self._arriving: list[Lock] = []  # `Event.relations` of all parts so far of the bulk event being restored
         self._rare_ts = 0  # timestamp of the last event that the per-key dictionaries do not fully cover
 
     def judge(self, proposal: Proposal, timestamp: int, staged: StagedFragments | None = None) -> Verdict:
@@ -286,6 +305,11 @@ class Adjudicator:
         conflict = self._schema_conflict(txid, dependencies.items(), snapshot)
         if conflict is not None:
             return conflict
+        count = len(writes) + len(locks)
+        if count > self.bulk_keys_max and (keys := self._keys_since(snapshot, count)) is not None:
+            # Reading all writes back from their spill files would pause the node for seconds.
+            writes = {key: writes[key] for key in keys if key in writes}
+            locks = {key: locks[key] for key in keys if key in locks}
         rare = snapshot < self._rare_ts
         if rare or len(writes) + len(locks) <= FEW_KEYS or not self._is_untouched(writes, locks, snapshot):
             # The check uses only keys and kinds.
@@ -305,6 +329,15 @@ class Adjudicator:
                 return False
         return True
 
+    def _keys_since(self, snapshot: int, count_max: int) -> Collection[bytes] | None:
+        """Return the checked keys of the events after `snapshot`, or None if they are too many or not all known."""
+        found: dict[bytes, None] = {}
+        for touched in self._recent.newest_first(snapshot):
+            found.update(dict.fromkeys(compress(touched.keys, map(STRENGTH.__getitem__, touched.kinds))))
+            if len(found) > count_max:
+                return None
+        return None if RELATION_BYTES in map(len, found) else found
+
     def _knows_all_since(self, snapshot: int) -> bool:
         return snapshot >= self.known_since and snapshot >= self._catalog_since
 
@@ -316,8 +349,6 @@ class Adjudicator:
         COMMIT, each member then has to check only the events after the returned snapshot.
         """
         snapshot = reached = proposal.snapshot
-        if proposal.reads:
-            return snapshot  # SERIALIZABLE: every step would have to look up all keys read
         if proposal.fragments != (0 if staged is None else staged.fragments_count):
             return snapshot  # This member lags, and cannot check the keys that it lacks.
         if snapshot < self.known_since:
@@ -328,7 +359,7 @@ class Adjudicator:
             touched = self._renewal_step(reached)
             if not touched:
                 break
-            conflict = self._find_relation_conflict(relations, touched) or self._find_range_conflict(
+            conflict = self._find_relation_conflict(relations, staged, touched) or self._find_range_conflict(
                 proposal.ranges, touched
             )
             if conflict is not None:
@@ -341,6 +372,8 @@ class Adjudicator:
         conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot)
         if conflict is None and not is_bulk:
             conflict = self._conflict_of_keys(proposal, snapshot, staged)
+        if conflict is None:
+            conflict = self._conflict_by_read(proposal.reads, (), snapshot)
         return max(snapshot, self.commit_ts) if conflict is None else snapshot
 
     def _renewal_step(self, after_ts: int) -> list[Touched]:
@@ -356,10 +389,7 @@ class Adjudicator:
         return found
 
     def is_bulk(self, proposal: Proposal, staged: StagedFragments | None) -> bool:
-        """Check whether the transaction has more than `bulk_keys_max` keys, including those in its fragments.
-
-        Such a bulk transaction is checked for conflicts per relation instead of per key.
-        """
+        """Check whether the transaction has more than `bulk_keys_max` keys, including those in its fragments."""
         if staged is None:
             return len(proposal.writes) + len(proposal.locks) > self.bulk_keys_max
         return staged.keys_count + len(proposal.writes) + len(proposal.locks) > self.bulk_keys_max
@@ -550,16 +580,19 @@ class Adjudicator:
         self, proposal: Proposal, snapshot: int, staged: StagedFragments | None
     ) -> Verdict | None:
         relations = dict(self.bulk_relations(proposal, staged))
-        conflict = self._find_relation_conflict(relations, self._recent.newest_first(snapshot))
+        conflict = self._find_relation_conflict(relations, staged, self._recent.newest_first(snapshot))
         reads, ranges = proposal.reads, proposal.ranges
         return self._conflict_by_read(reads, ranges, snapshot) if conflict is None and (reads or ranges) else conflict
 
-    def _find_relation_conflict(self, relations: Mapping[bytes, int], events: Iterable[Touched]) -> Verdict | None:
+    def _find_relation_conflict(
+        self, relations: Mapping[bytes, int], staged: StagedFragments | None, events: Iterable[Touched]
+    ) -> Verdict | None:
         """Return a CONFLICT verdict for the first access in `events` that conflicts with a bulk transaction.
 
         Return None if there is no conflict. `relations` holds the pairs returned by `bulk_relations`.
         """
         strengths = STRENGTH
+        hashes = staged.hashes if staged is not None and staged.hashes else None
         asked = {prefix: strengths[kind] for prefix, kind in relations.items()}
         named = {key: strength for key, strength in asked.items() if len(key) > RELATION_BYTES}
         for key, strength in [*named.items()]:  # another bulk transaction may list only the key's relation
@@ -569,8 +602,14 @@ class Adjudicator:
                 continue
             for key, kind in zip(touched.keys, touched.kinds, strict=True):
                 mine = asked.get(key[:RELATION_BYTES]) or named.get(key)
-                if mine is not None and mine + strengths[kind] >= CONFLICT_SUM:
-                    return Verdict(Outcome.CONFLICT, key=key, winner=touched.txid)
+                if mine is None or mine + strengths[kind] < CONFLICT_SUM:
+                    continue
+                if hashes is not None and key >= FIRST_TABLE:
+                    if len(key) > RELATION_BYTES and hashes.strength(key) + strengths[kind] < CONFLICT_SUM:
+                        continue
+                    if touched.hashes is not None and not hashes.excludes(touched.hashes):
+                        break
+                return Verdict(Outcome.CONFLICT, key=key, winner=touched.txid)
         return None
 
     def _conflict_by_read(
@@ -609,8 +648,8 @@ class Adjudicator:
         self._note_relation_locks(proposal.locks, commit_ts)
         if is_bulk:
             relations = self.bulk_relations(proposal, staged)
-            self._recent.add_large(position, _touched(commit_ts, txid, (), relations))
-            self._rare_ts = commit_ts
+            hashes = None if staged is None else staged.hashes
+            self._remember_bulk(position, commit_ts, txid, relations, proposal.locks, hashes)
         elif staged is None:
             self._recent.add_large(position, _touched(commit_ts, txid, proposal.writes, proposal.locks))
         else:
@@ -630,6 +669,30 @@ class Adjudicator:
                 self._large.append(_Large(commit_ts, staged.keys))
                 self._rare_ts = commit_ts
 
+    def _remember_bulk(
+        self,
+        position: int,
+        commit_ts: int,
+        txid: int,
+        relations: list[Lock],
+        locks: list[Lock],
+        hashes: KeyHashes | None,
+    ) -> None:
+        """Record a bulk event, given the result of `bulk_relations` and the locks of its proposal."""
+        if hashes:
+            tables = _touched(
+                commit_ts, txid, (), [each for each in relations if each[0] >= FIRST_TABLE], is_noted=False
+            )
+            tables.hashes = hashes
+            others = [each for each in relations if each[0] < FIRST_TABLE]
+            others += [each for each in locks if len(each[0]) == RELATION_BYTES]
+            self._recent.add_large(position, _touched(commit_ts, txid, (), others))
+            self._recent.add_large(position, tables)
+            self._large.append(_Large(commit_ts, hashes))
+        else:
+            self._recent.add_large(position, _touched(commit_ts, txid, (), relations))
+        self._rare_ts = max(self._rare_ts, commit_ts)
+
     def _note_relation_locks(self, locks: Iterable[Lock], commit_ts: int) -> None:
         if any(len(key) == RELATION_BYTES for key, _ in locks):
             self._rare_ts = max(self._rare_ts, commit_ts)
@@ -638,8 +701,12 @@ class Adjudicator:
         if event.locks:
             self._note_relation_locks(event.locks, event.commit_ts)
         if event.bulk:
-            self._recent.add_large(event.position, _touched(event.commit_ts, event.txid, (), event.relations))
-            self._rare_ts = max(self._rare_ts, event.commit_ts)
+            self._arriving = (self._arriving if event.part else []) + event.relations
+            if not event.more:
+                pairs, self._arriving = self._arriving, []
+                hashes = KeyHashes(block for block, kind in pairs if kind == KEY_HASHES)
+                relations = [each for each in pairs if each[1] != KEY_HASHES]
+                self._remember_bulk(event.position, event.commit_ts, event.txid, relations, event.locks, hashes)
         elif len(event.writes) + len(event.locks) <= FEW_KEYS:
             self._recent.add(event.position, event.commit_ts, event.txid, event.writes, event.locks)
         else:
@@ -689,6 +756,7 @@ class Adjudicator:
         for oid, commit_ts in older._catalog.items():
             self._catalog.setdefault(oid, commit_ts)
         self._catalog_order.extendleft(reversed(older._catalog_order))
+        self._large.extendleft(reversed(older._large))
         self._recent.put_before(older._recent)
         self._rare_ts = max(self._rare_ts, older._rare_ts)
         self.known_since = after

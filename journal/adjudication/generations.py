@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from journal.adjudication.conflict_keys import STRENGTH, by_strength
+from journal.adjudication.key_hashes import KeyHashes
 from journal.event import Lock, Write
 
 GENERATION_RECORDS = 5_450
@@ -28,6 +29,9 @@ GENERATION_KEYS = 32_000
 
 FEW_KEYS = 64
 """Larger key sets are processed in bulk, which has a higher setup cost but takes a quarter of the time per key."""
+
+_HASHES_PER_KEY = 8
+"""How many hashes count as one key toward the limits on memory."""
 
 NEVER = 1 << 64
 """A value greater than every timestamp."""
@@ -55,6 +59,8 @@ class Touched(msgspec.Struct, gc=False):
     """False if none of the keys is checked for key conflicts, as in an index build."""
     is_noted: bool = True
     """False if the keys are to be left out of `LastAccesses`, because the caller checks them by other means."""
+    hashes: KeyHashes | None = None
+    """The keys of a bulk event. `keys` then has only the relations in which they lie."""
 
 
 class _Generation:
@@ -166,7 +172,7 @@ class Generations:
         else:
             for strength, chosen in by_strength(large.keys, large.kinds) if large.is_checked and large.is_noted else ():
                 young.tables[strength - 1].update(dict.fromkeys(chosen, number))
-            young.large[number], count = large, len(large.keys)
+            young.large[number], count = large, len(large.keys) + len(large.hashes or ()) // _HASHES_PER_KEY
         young.ends.append(len(keys))
         young.stamps.append(commit_ts)
         young.txids.append(txid)

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from journal.adjudication.conflict_keys import STRENGTH, KeyAccesses, TouchedKeys
 from journal.adjudication.early_apply import EarlyApplyQueue
+from journal.adjudication.key_hashes import KEY_HASHES, KeyHashes
 from journal.event import RELATION_BYTES, Fragment, Lock, Write, decode_writes
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 
@@ -33,6 +34,7 @@ class StagedTransaction:
 
     Attributes:
         keys: All keys that the transaction writes or locks, or None if they are not kept in memory.
+        hashes, hash_blocks: The hashes of a bulk transaction's keys, and the same as they came, by fragment number.
         replay_from: See `Staging.replay_index`.
         summaries, summaries_bytes: (encoded writes, locks) of the first fragments as `journal.remote.feed_server` has
             reduced them, and their size.
@@ -51,6 +53,8 @@ class StagedTransaction:
         self._touches: list[KeyAccesses | None] = []
         self._locks: list[list[Lock] | None] = []
         self.keys: TouchedKeys | None = TouchedKeys()
+        self.hashes = KeyHashes()
+        self.hash_blocks: dict[int, list[Lock]] = {}
         self.summaries: list[tuple[bytes, list[Lock]]] = []
         self.summaries_bytes = 0
 
@@ -80,6 +84,10 @@ class StagedTransaction:
         self.bytes_count += len(fragment.packed)
         self._with_locks = self._with_locks or bool(fragment.locks)
         for prefix, kind in fragment.relations:
+            if kind == KEY_HASHES:
+                self.hashes.add_block(prefix)
+                self.hash_blocks.setdefault(fragment.number, []).append((prefix, kind))
+                continue
             if len(prefix) > RELATION_BYTES:
                 self.relations.pop(prefix[:RELATION_BYTES], None)
             if prefix not in self.relations or STRENGTH[kind] > STRENGTH[self.relations[prefix]]:
@@ -105,7 +113,7 @@ class StagedTransaction:
             yield self._load(index)
 
     def forget_keys(self) -> None:
-        """Release the in-memory keys, because the transaction will be checked per relation."""
+        """Release the in-memory keys, because this is a bulk transaction."""
         self._touches = [None] * len(self.indices)
         self._locks = [None] * len(self.indices)
         self.keys = None
@@ -126,7 +134,7 @@ class Staging:
     """All transactions whose fragments are waiting for their proposal.
 
     Args:
-        keys_max: A transaction with more checked keys than this is checked per relation.
+        keys_max: A transaction with more checked keys than this is a bulk transaction.
 
     Attributes:
         ahead: Forwards fragments to a storage view that stages them before their transaction commits.

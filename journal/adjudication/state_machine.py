@@ -193,7 +193,7 @@ class StateMachine:
                 [] if bulk else locks,
                 part,
                 True,
-                [] if part else relations,
+                ([] if part else relations) + staged.hash_blocks.get(part, []),
                 bulk,
                 [],
             )

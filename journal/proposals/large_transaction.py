@@ -16,6 +16,7 @@ import msgspec
 
 from journal.adjudication.adjudicator import LOCK_OF_STRENGTH, Adjudicator, StagedFragments, relations_of
 from journal.adjudication.conflict_keys import STRENGTH
+from journal.adjudication.key_hashes import HASHES_MAX, KEY_HASHES, KeyHashes
 from journal.event import (
     FIRST_TABLE,
     RELATION_BYTES,
@@ -47,12 +48,14 @@ class PackedWrites(NamedTuple):
         keys_count: Number of writes and locks that are checked for conflicts. The sender may also count writes
             that need no check, if no other transaction can have read their key range.
         relations: (key prefix of the relation, strongest LockStrength) for each relation with such keys.
+        is_private: No other transaction can know these keys, so they need no hashes.
     """
 
     packed: bytes
     writes_count: int
     keys_count: int
     relations: list[Lock]
+    is_private: bool = False
 
 
 Chunk = list[Write] | PackedWrites
@@ -128,8 +131,8 @@ class LargeTransaction:
     """Sends the writes of one transaction in fragments before its proposal, with backpressure.
 
     Args:
-        bulk_keys_max: A transaction with more checked keys than this is checked for conflicts per relation instead of
-            per key (`journal.adjudication.adjudicator`).
+        bulk_keys_max: A transaction with more checked keys than this ends with the hashes of its keys, unless it
+            has too many (`journal.adjudication.key_hashes`).
     """
 
     def __init__(self, replica: Orderer, txid: int, snapshot: int, bytes_max: int, bulk_keys_max: int) -> None:
@@ -142,6 +145,7 @@ class LargeTransaction:
         self._relation_locks: list[Lock] = []  # The adjudicator looks for these only in the proposal.
         self._system: list[Lock] = []  # keys written or locked in system relations
         self._system_bytes = 0
+        self._hashes: KeyHashes | None = KeyHashes()
         self._bytes = 0
         self._number = 0
         self._refused: Verdict | None = None
@@ -200,6 +204,8 @@ class LargeTransaction:
             if len(encode_proposal(header)) > room:
                 reason = "the transaction's read set and dependencies do not fit into one journal entry"
                 self._refuse(Verdict(Outcome.TOO_LARGE, reason=reason))
+        if is_bulk:
+            await self._send_hashes(header)
         if self._system and is_bulk and self._refused is None:
             await self._send(PackedWrites(encode_writes([]), 0, 0, self._system), [], is_last=True)
         await self._until_staged()
@@ -288,10 +294,36 @@ class LargeTransaction:
         self._system_bytes += sum([len(key) + _WRITE_OVERHEAD_BYTES for key, _ in found])
         self._system = [] if self._system_bytes > room else self._system + found
 
+    def _hash_keys(self, writes: list[Write], locks: list[Lock]) -> None:
+        if self._hashes is not None:
+            self._hashes.add(writes)
+            self._hashes.add([(key, b"", kind) for key, kind in locks if len(key) > RELATION_BYTES])
+            if len(self._hashes) > HASHES_MAX:
+                self._hashes = None
+
+    async def _send_hashes(self, header: Proposal) -> None:
+        self._hash_keys(header.writes, header.locks)
+        room = self._replica.entry_bytes_max // 4
+        blocks: list[Lock] = []
+        size = 0
+        for block in self._hashes.blocks(room) if self._hashes else ():
+            if self._refused is not None:
+                return
+            blocks.append((block, KEY_HASHES))
+            size += len(block) + _WRITE_OVERHEAD_BYTES
+            if size >= room:
+                await self._send(PackedWrites(encode_writes([]), 0, 0, blocks), [], is_last=True)
+                await asyncio.sleep(0)  # Sorting them has taken some milliseconds.
+                blocks, size = [], 0
+        if blocks:
+            await self._send(PackedWrites(encode_writes([]), 0, 0, blocks), [], is_last=True)
+
     async def _send(self, writes: PackedWrites, locks: list[Lock], *, is_last: bool = False) -> None:
         if not is_last:
             self._keys_count += writes.keys_count
             self._note_system_keys(writes, locks)
+            if writes.keys_count and not writes.is_private and self._hashes is not None:
+                self._hash_keys(decode_writes(writes.packed), locks)
         self._bytes += len(writes.packed)
         if self._bytes > self._bytes_max:
             self._refused = Verdict(

@@ -16,6 +16,7 @@ from collections.abc import Callable, Coroutine
 import msgspec
 
 from journal.adjudication.conflict_keys import strengths_of
+from journal.adjudication.key_hashes import KEY_HASHES
 from journal.channel import Channel, Endpoint, Reply, encode
 from journal.errors import CorruptData
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_writes
@@ -134,6 +135,7 @@ class MemberPort:
             transport.member_formats(),
             replica.reads.has_holders,
             not replica.consensus.is_voter and transport.is_multi_region(),
+            replica.space.disk_bytes,
         )
 
     def _closed_us(self) -> int:
@@ -187,7 +189,8 @@ class MemberPort:
         try:
             for each in fragments:
                 kinds = {kind for _, _, kind in decode_writes(each.packed)}
-                strengths_of(kinds | {kind for _, kind in [*each.locks, *each.relations]})
+                kinds |= {kind for _, kind in each.relations if kind != KEY_HASHES}
+                strengths_of(kinds | {kind for _, kind in each.locks})
                 if len(each.packed) > 2 * self._replica.settings.entry_bytes_max:
                     raise IndexError(f"it has {len(each.packed)} bytes")
             last = fragments[-1]

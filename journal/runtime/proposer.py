@@ -9,6 +9,7 @@ Hot path: `propose` and the loop of `on_forward` run once per transaction.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterable, Iterable
 from functools import partial
@@ -214,7 +215,18 @@ class Proposer:
         This keeps a long transaction from being rejected only for its age. The result is `header.snapshot` if the
         transaction already conflicts or this node cannot rule out a conflict.
         """
+        route, deadline = self.route(), self._loop.time() + self._settings.unknown_after_seconds
+        while self._loop.time() < deadline:
+            if self.route() != route or not self._lacks_fragments_of_old(header):
+                break
+            await asyncio.sleep(self._settings.heartbeat_seconds)
         return await renew(self._machine.adjudicator, header, self._machine.staging.get(header.txid))
+
+    def _lacks_fragments_of_old(self, header: Proposal) -> bool:
+        """Check whether a transaction may become too old without a renewal, for which fragments are still to come."""
+        staged = self._machine.staging.get(header.txid)
+        is_old = self._machine.adjudicator.commit_ts - header.snapshot > self._settings.window_us // 2
+        return is_old and self._lifetime.running and (staged.fragments_count if staged else 0) < header.fragments
 
     def abandon(self, txid: int) -> None:
         """Queue an entry, after the fragments already queued, that discards the transaction's fragments."""

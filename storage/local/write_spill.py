@@ -87,6 +87,11 @@ class Overflow:
         if free_bytes_min := max(self.free_bytes_min, self.quota_free_bytes_min):
             require_free(self._directory.parent, free_bytes_min + size_bytes)
 
+    def room_bytes(self) -> int:
+        """Return the size of the largest transaction that can be spilled now."""
+        free_bytes = shutil.disk_usage(self._directory.parent).free
+        return min(self.bytes_max, free_bytes - max(self.free_bytes_min, self.quota_free_bytes_min))
+
     def new_file(self) -> IO[bytes]:
         """Create an anonymous temporary file that is deleted when it is closed. Raises OSError."""
         self._directory.mkdir(parents=True, exist_ok=True)

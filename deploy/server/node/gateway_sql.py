@@ -103,7 +103,7 @@ class GatewaySql(SqlPart):
             is_multi_region=client.is_multi_region,
             member_formats=client.member_formats,
             begin_derivation=lambda txid, snapshot: None,  # only a member has the rows
-            member_room_bytes=lambda: 0,
+            member_room_bytes=lambda: client.status.room_bytes,
             fetch_ranges=part.fetch_ranges,
             leads=self.leads,
             in_background=part.lifetime.in_background,

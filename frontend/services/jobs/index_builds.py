@@ -480,9 +480,9 @@ class IndexBuilds:
         transaction.depend(((table.oid, table.version), (index.oid, index.version)))
         draft = CatalogDraft(catalog, transaction, self._identifiers)
         if work.is_cancelled:
-            return _abandon_index(draft, index, msgspec.structs.replace(job, status="cancelled"))
+            return _abandon_index(transaction, draft, index, msgspec.structs.replace(job, status="cancelled"))
         if job.is_over:
-            return _abandon_index(draft, index, job)
+            return _abandon_index(transaction, draft, index, job)
         if job.is_pending:  # from this commit on every writer maintains the index
             _locks_of(transaction).require(table.oid, transaction, DDL_SHARE)
             draft.hold(table)
@@ -600,9 +600,15 @@ def _failed(job: Job, error: Exception) -> Job:
     return msgspec.structs.replace(job, status="failed", sqlstate=error.sqlstate, message=message, detail=detail)
 
 
-def _abandon_index(draft: CatalogDraft, index: Index, job: Job) -> Job:
-    """Make writers stop maintaining the index, which remains invalid until it is dropped or rebuilt."""
-    draft.put(msgspec.structs.replace(index, immediate=False))
+def _abandon_index(transaction: Transaction, draft: CatalogDraft, index: Index, job: Job) -> Job:
+    """Drop the index of a plain CREATE INDEX. Any other remains invalid, and writers stop maintaining it."""
+    if job.command == "CREATE INDEX" and not (index.parent or index.constraint):
+        table = draft.catalog.table(index.table)
+        _locks_of(transaction).require(table.oid, transaction, DDL_SHARE)
+        others = tuple([oid for oid in table.indexes if oid != index.oid])
+        draft.apply({table.oid: msgspec.structs.replace(table, indexes=others), index.oid: None})
+    else:
+        draft.put(msgspec.structs.replace(index, immediate=False))
     return job
 
 

@@ -4,6 +4,7 @@
                      └ cancel, terminate, timeout ──▶ the job is canceled too; the index remains, marked invalid
 
 The node runs the build (`frontend.services.jobs.index_builds`), so it continues after a disconnect or a crash.
+A plain CREATE INDEX at a stateless gateway is such a job too, if its entries might not fit into one transaction.
 
 REINDEX, CLUSTER and VACUUM FULL of many tables run here too, because they commit after each index. They would otherwise
 keep all tables locked, and could exceed the size limit of a transaction.
@@ -14,12 +15,14 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
+from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.errors import SqlError
 from frontend.offload.tasks import Signal
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl, require_alone
 from frontend.session.commands.lock_table import has_writers
 from frontend.sql.ddl.maintenance.reindex_cluster import index_of_step
 from frontend.sql.ddl.table_parts.index_jobs import defer
+from frontend.sql.ddl.table_parts.table_rewrite import table_bytes
 from frontend.sql.parser import ast
 from frontend.transaction.lock_modes import DDL_SHARE
 from frontend.transaction.locks import LockConflict
@@ -36,6 +39,9 @@ QUEUED_SECONDS = 0.05
 QUEUED_ROUND_TRIPS = 6
 """How many round trips between regions are added to that."""
 
+INDEX_ROOM_FACTOR = 4
+"""The room for building an index in one transaction, in sizes of its table. The sort needs a copy of the entries."""
+
 PAUSE_SECONDS_MAX = 1.0
 POLL_SECONDS_MIN = 0.002
 POLL_SECONDS_MAX = 0.1
@@ -47,11 +53,26 @@ class JobFailed(SqlError):
     """The error of a job that failed or was canceled, as opposed to an error of the statement that waits for it."""
 
 
-def commits_itself(node: Concurrent) -> bool:
+def commits_itself(client: Client, node: Concurrent, arguments: Arguments) -> bool:
     """Check whether a statement needs `run`."""
+    if isinstance(node, ast.CreateIndex):
+        return node.concurrently or _needs_job(client, node, arguments)
     if isinstance(node, ast.Vacuum):
         return not node.analyze_only and any(option.name == "full" for option in node.options)
     return node.relation is None or (not isinstance(node, ast.Cluster) and node.concurrently)
+
+
+def _needs_job(client: Client, node: ast.CreateIndex, arguments: Arguments) -> bool:
+    if client.services.backend.remote is None or not client.block.statement.is_alone or node.asynchronous:
+        return False
+    try:
+        table = client.services.planner.resolve_relation(client.context, node.relation)
+    except SqlError:
+        return False  # the DDL statement reports the error
+    if not isinstance(table, Table) or node.method in VECTOR_METHODS:
+        return False
+    size_bytes = table_bytes(client.view.store, client.view.snapshot, table)
+    return size_bytes * INDEX_ROOM_FACTOR > SessionEnvironment(client, arguments).room_bytes()
 
 
 def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Signal, None, str]:
@@ -210,6 +231,7 @@ def _raise_failure(client: Client, job: Job) -> None:
         objects = client.block.newest.catalog.objects
         table, index = objects.get(job.table), objects.get(job.index)
         error = JobFailed(job.sqlstate, job.message, detail=job.detail)
-        if error.sqlstate == "23505" and isinstance(table, Table) and isinstance(index, Index):
-            error.schema, error.table, error.constraint = objects[table.schema].name, table.name, index.name
+        if error.sqlstate == "23505" and isinstance(table, Table) and not job.constraint:
+            error.schema, error.table = objects[table.schema].name, table.name
+            error.constraint = index.name if isinstance(index, Index) else job.name.removeprefix(f"{error.schema}.")
         raise error

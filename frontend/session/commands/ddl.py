@@ -36,6 +36,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
 from frontend.sql.parser.commands.restore import RestoreTable
+from journal.raft.free_space import COPIES
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import CatalogObject, Schema, Table
 from storage.catalog.partitions import all_parents, ancestors, has_columns_of, parents_of, partitions_of
@@ -117,6 +118,16 @@ class SessionEnvironment:
         if not (self.transaction.takes_locks and (services.options.is_alone or services.region.fixed_coordinator)):
             locks += checks_below(block.snapshot_catalog, locks)
         checks_of(block).add_locks(self.transaction, locks)
+
+    def room_bytes(self) -> float:
+        """Return how much one transaction can write through a stateless gateway. Infinity at a node with tables."""
+        backend, overflow = self._client.services.backend, self._client.services.options.overflow
+        if backend.remote is None or overflow is None:
+            return float("inf")
+        # All of it passes through this disk and those of the members, and may arrive in one range.
+        member_bytes = backend.member_room_bytes() // COPIES
+        rooms = overflow.room_bytes(), member_bytes, backend.remote.disk_room.transaction_bytes_max
+        return max(min(rooms), overflow.memory_bytes_max)  # A full disk has an error of its own.
 
     def types_in_other_sessions(self) -> list[int]:
         """Return the OIDs of the column types in the temporary tables of this node's other sessions."""

@@ -115,7 +115,7 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     if handler is not None:
         begun = handler(client, node, arguments)
         result = begun if isinstance(begun, CommandResult) else (yield from begun)
-    elif isinstance(node, concurrent_index.Concurrent) and concurrent_index.commits_itself(node):
+    elif isinstance(node, concurrent_index.Concurrent) and concurrent_index.commits_itself(client, node, arguments):
         result = CommandResult((yield from concurrent_index.run(client, node, arguments)))
     elif isinstance(node, ast.CreateIndex) and node.asynchronous and concurrent_index.must_defer(client, node):
         jobs = yield from concurrent_index.run_deferred(client, node, arguments)

@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Generator
 from functools import partial
 from time import perf_counter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
+from frontend.session.state.lock_release import LOCKS_PER_ITERATION
 from frontend.session.state.table_locks import has_missed_lock_holder
-from frontend.transaction.lock_modes import ROW_EXCLUSIVE
+from frontend.transaction.lock_modes import ROW_EXCLUSIVE, SHARE_ROW_EXCLUSIVE
 from frontend.transaction.lock_requests import (
     blocking_lock_for,
     check_relied_on,
@@ -32,7 +33,8 @@ from frontend.transaction.locks import (
     WritesTooMuch,
     concurrent_update,
 )
-from storage.catalog.objects import is_temporary
+from journal.event import RELATION_BYTES
+from storage.catalog.objects import Table, is_temporary
 from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
@@ -47,6 +49,16 @@ _RECENT_WAITS = 8
 """How many of a statement's last waits may have been for the index entries of one row."""
 
 LOCKS_PER_YIELD = 500
+_SAMPLE_STEP = 101
+
+LATE_RETRIES = 4
+"""How often a statement is retried after its deadline, which one long attempt or lock wait can use up."""
+
+LARGE_RETRIES = 3
+"""The retry for which a statement with `LOCKS_MAX` row locks closes its tables to other writers.
+
+Row locks alone may never let it finish: they cover no new rows, and not all of them reach other regions.
+"""
 
 _FINAL_ERRORS = ("40", "5", "X")
 """The SQLSTATE classes of errors that a lock wait cannot change: conflicts, limits, interruptions, internal errors."""
@@ -65,7 +77,7 @@ class StatementRetry:
 
     __slots__ = (
         "_block", "_connection", "_granted_relation", "_lock_wait", "_locks", "_previous_attempt", "_tasks",
-        "_waited_for",
+        "_retries", "_waited_for",
     )  # fmt: skip
 
     def __init__(
@@ -79,6 +91,47 @@ class StatementRetry:
         self._waited_for: list[LockKey] = []  # locks that the current statement has waited for
         self._granted_relation = 0  # the relation whose ROW EXCLUSIVE lock the statement's last wait granted, or 0
         self._previous_attempt = 0.0, 0  # the deadline, which identifies its statement, and its number of locks
+        self._retries: dict[str, tuple[float, int]] = {}  # by kind: what identifies the statement, and its count
+
+    def _count_retry(self, kind: str, statement: float) -> int:
+        previous, count = self._retries.get(kind, (statement, 0))
+        self._retries[kind] = statement, (count := count + 1 if previous == statement else 1)
+        return count
+
+    def gives_up(self, kind: Literal["statement", "commit"], deadline: float) -> bool:
+        """Count a conflict, and check whether it is final. `deadline` is a value of `perf_counter`."""
+        return perf_counter() > deadline and self._count_retry(kind, deadline) > LATE_RETRIES
+
+    def starving_tables(self) -> list[int]:
+        """Count a retry, and return the OIDs for `lock_tables` if it is that of `LARGE_RETRIES`."""
+        block = self._block
+        transaction = block.current()
+        keys = transaction.locked_keys
+        if len(keys) < LOCKS_MAX or not transaction.takes_locks or transaction.schema_checks is not None:
+            return []
+        if self._count_retry("large", block.session.context.statement_timestamp) != LARGE_RETRIES:
+            return []
+        storages = {int.from_bytes(key[:RELATION_BYTES]) for key in keys[::_SAMPLE_STEP] if isinstance(key, bytes)}
+        used = map(block.snapshot_catalog.objects.get, sorted({key for key in keys if type(key) is int}))
+        tables = [each for each in used if isinstance(each, Table) and each.storage in storages]
+        privileges = block.session.context.principal.relation_privileges
+        return [each.oid for each in tables if not privileges(each).isdisjoint("wdD")]  # as for LOCK TABLE
+
+    def lock_tables(self, oids: list[int]) -> Generator[Signal, None, bool]:
+        """Exchange the locks of an undone statement for locks that block all other writers of these tables.
+
+        The row locks go first, because their waiters have locked the tables too. Return False, and do nothing, if
+        earlier statements need theirs.
+        """
+        transaction = self._block.current()
+        if not oids or transaction.must_propose:
+            return False
+        while transaction.locked_keys:
+            transaction.release_locks(max(len(transaction.locked_keys) - LOCKS_PER_ITERATION, 0))
+            yield TICK
+        for oid in oids:
+            yield from self.wait(LockConflict(oid, SHARE_ROW_EXCLUSIVE))
+        return True
 
     def wait_if_blocked(self, error: BaseException, lock_count: int) -> Generator[Signal, None, bool]:
         """Undo an attempt that ended with `error` and wait until it can be retried. Return False if `error` is final.
@@ -134,7 +187,7 @@ class StatementRetry:
         If so, the statement has been undone, any lock wait has ended, and the next attempt can start.
 
         Args:
-            deadline: The `perf_counter` value after which a conflict is left to COMMIT.
+            deadline: For `gives_up`. A final conflict is left to COMMIT.
         """
         block = self._block
         transaction = block.transaction
@@ -149,7 +202,7 @@ class StatementRetry:
                 row_locks.confirm(transaction)
                 for _ in check_relied_on(transaction) if transaction.snapshot != block.newest_snapshot else ():
                     yield TICK
-            if not self._has_conflict(transaction, row_locks) or perf_counter() > deadline:
+            if not self._has_conflict(transaction, row_locks) or self.gives_up("statement", deadline):
                 return False
         except LockConflict as conflict:
             self._granted_relation = 0
@@ -159,6 +212,7 @@ class StatementRetry:
         self._recall_if_starving(transaction, deadline)
         yield TICK
         block.statement.undo()
+        yield from self.lock_tables(self.starving_tables())
         block.advance_snapshot()
         block.statement.begin()
         return True
@@ -222,7 +276,8 @@ class StatementRetry:
                 # As in `Transaction.depend`: the DDL that blocks this relation may need the previous one too.
                 transaction.release_locks(len(transaction.locked_keys) - 1)
             self._granted_relation = relation
-            yield from self._acquire(conflict, transaction)
+            if not (yield from self.lock_tables(self.starving_tables())):
+                yield from self._acquire(conflict, transaction)
         block.advance_snapshot()
         block.statement.begin()
 

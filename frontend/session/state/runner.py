@@ -65,7 +65,7 @@ Placement = Literal["node", "anywhere", "worker"]
 """Where an attempt runs: in the node; in the node until it proves expensive; or in a forked worker from the start."""
 
 RETRY_SECONDS_MAX = 30.0
-"""How long a statement that keeps conflicting is retried. `statement_timeout` may end it earlier."""
+"""How long a statement that keeps conflicting is retried, apart from `frontend.session.state.retry.LATE_RETRIES`."""
 
 UNMEASURED_SECONDS = 0.001
 """Wall time before the CPU clock is first read. Reading it is a system call, which short statements must avoid."""
@@ -217,7 +217,9 @@ class Runner:
                 if is_retry:
                     if block.commit.blocked_by is not None:
                         yield from self.retry.wait(block.commit.blocked_by)
+                    tables = self.retry.starving_tables()
                     block.statement.restart_transaction()
+                    yield from self.retry.lock_tables(tables)
                 block.statement.is_alone = True
                 try:
                     result = yield from run()
@@ -227,7 +229,7 @@ class Runner:
                 try:
                     yield from self.commit()
                 except SqlError:
-                    if not (may_repeat and block.commit.may_retry) or perf_counter() > deadline:
+                    if not (may_repeat and block.commit.may_retry) or self.retry.gives_up("commit", deadline):
                         raise
                     is_retry = True
                 else:

@@ -129,6 +129,9 @@ class DdlEnvironment(Protocol):
             LockConflict: The statement must start over, so it should lock all tables before it scans the first.
         """
 
+    def room_bytes(self) -> float:
+        """Return how much one transaction can write through a stateless gateway. Infinity at a node with tables."""
+
     def types_in_other_sessions(self) -> list[int]:
         """Return the OIDs of the column types in the temporary tables of this node's other sessions."""
 

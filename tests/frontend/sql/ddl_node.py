@@ -181,6 +181,9 @@ class TestSession:
     def lock_tables(self, relations: object, mode: int) -> None:
         """Take no locks, because this node has no lock table."""
 
+    def room_bytes(self) -> float:
+        return float("inf")
+
     def derive_index(self, first: Write) -> Generator[float, None, bool]:
         yield from ()
         return False  # as on a node that has no journal to send steps to

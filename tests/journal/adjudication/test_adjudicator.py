@@ -514,12 +514,11 @@ def test_renewed_snapshot_gets_the_same_verdict_as_the_original(
         patch.setattr(generations, "GENERATION_RECORDS", 2)
         for proposal, timestamp in history:
             proposal.snapshot = min(proposal.snapshot, adjudicator.commit_ts)
-            proposal.reads = []
             header, staged = staged_of(proposal, keeps_keys=chance.random() < 0.5) if in_fragments else (None, None)
             if header is None or not header.fragments:
                 header, staged = msgspec.structs.replace(proposal), None
             header.ranges, header.dependencies = proposal.ranges, proposal.dependencies
-            header.catalog_changes = proposal.catalog_changes
+            header.catalog_changes, header.reads = proposal.catalog_changes, proposal.reads
             waiting.append((proposal, header, staged, Renewal(adjudicator.renew_snapshot(header, staged), brute)))
             for _, _, _, renewal in waiting:
                 if chance.random() < 0.5:

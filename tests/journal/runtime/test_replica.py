@@ -22,9 +22,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from journal.adjudication.adjudicator import Adjudicator
 from journal.environment import Environment
 from journal.errors import BorealError, CorruptData
-from journal.event import FIRST_TABLE, Event, LockStrength, Outcome, Proposal, Verdict, Write
+from journal.event import FIRST_TABLE, Event, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from journal.log.event_log import EventLog
 from journal.proposals.large_transaction import pack
 from journal.runtime.host import real_environment
@@ -265,7 +266,8 @@ def test_bulk_transactions_are_judged_by_their_keys_in_the_catalog() -> None:
     run(work())
 
 
-def test_large_transaction_above_the_key_bound_is_judged_by_relation() -> None:
+def test_large_transaction_above_the_key_bound_is_judged_by_relation(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.proposals.large_transaction.HASHES_MAX", 499)
     settings = ReplicaSettings(directory="/j", entry_bytes_max=4 << 10, bulk_keys_max=100)
 
     async def work() -> None:
@@ -279,6 +281,37 @@ def test_large_transaction_above_the_key_bound_is_judged_by_relation() -> None:
         assert (await replica.submit(put(5, bulk.commit_ts, b"not among them"))).committed
         relations = [event.relations for event in replica.events.read(2) if event.position == 2 and event.part == 0]
         assert relations == [[(PREFIX[:4], int(LockStrength.EXCLUSIVE))]]
+        await replica.stop()
+
+    run(work())
+
+
+def test_bulk_transactions_conflict_exactly_as_small_ones_do_also_after_a_restart() -> None:
+    settings, chance = ReplicaSettings(directory="/j", entry_bytes_max=1 << 10, bulk_keys_max=100), Random(1)
+    kinds = [WriteKind.UPDATE, WriteKind.DELETE, WriteKind.ENTRY_PUT, *LockStrength]
+
+    async def work() -> None:
+        disk, by_key, seen = SimulatedDisk(), Adjudicator(), set()
+        replica, _ = await started(simulated(disk), settings)
+        snapshots, sizes = [0], {}
+        for txid in range(1, 301):
+            if txid % 20 == 0:
+                await replica.stop()
+                replica, _ = await started(simulated(disk), settings)
+            size = sizes[txid] = chance.choice([1, 70, 150])
+            writes: list[Write] = [(PREFIX + b"own %d %d" % (txid, number), b"v", 0) for number in range(size)]
+            shared, read, kind = *[PREFIX + bytes([chance.randrange(3)]) for _ in "12"], chance.choice(kinds)
+            locks = [(shared, int(kind))] if isinstance(kind, LockStrength) else []
+            writes += [] if locks else [(shared, b"v", int(kind))]
+            locks += [(PREFIX[:4], int(LockStrength.SHARE))] * (txid % 23 == 0)
+            proposal = Proposal(txid, chance.choice(snapshots[-4:]), writes, locks, [read] * (txid % 5 == 0))
+            verdict = await replica.submit(proposal)
+            assert verdict.outcome is by_key.judge(proposal, verdict.commit_ts).outcome, txid
+            if verdict.committed:
+                snapshots.append(verdict.commit_ts)
+            else:
+                seen.add((size, sizes[verdict.winner]))
+        assert len(seen) == 9
         await replica.stop()
 
     run(work())

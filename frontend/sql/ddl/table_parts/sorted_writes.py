@@ -57,6 +57,11 @@ class SortedWrites:
         # While the keys ascend, for each block: (its chunk without the payload, size, metered size).
         self._chunks: list[tuple[PackedWrites, int, int]] = []
 
+    @property
+    def size_bytes(self) -> int:
+        """Return the size of the keys and values added so far."""
+        return self._bytes
+
     def add(self, writes: list[Write]) -> Iterator[None]:
         """Add a few hundred writes. Yield periodically so that other sessions can run.
 
@@ -141,4 +146,4 @@ def _chunk_of(writes: list[Write], packed: bytes) -> PackedWrites:
     only be compared with the ranges that SERIALIZABLE transactions have read, and no earlier snapshot can read them.
     """
     _, relations = relations_of([(writes[0][0], b"", kind) for kind in set(map(_kind, writes))], ())
-    return PackedWrites(packed, len(writes), len(writes), relations)
+    return PackedWrites(packed, len(writes), len(writes), relations, is_private=True)

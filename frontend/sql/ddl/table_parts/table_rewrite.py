@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Work
     from frontend.transaction.transaction import Transaction
     from storage.catalog.catalog import Catalog
+    from storage.store import Store
 
 CHUNK_ROWS = 256
 PRESENT_MAX = 100_000
@@ -140,6 +141,26 @@ def table_rows(
         yield [(key, decode(value)) for key, value in pairs]
 
 
+def table_bytes(store: Store, snapshot: int, table: Table) -> int:
+    """Estimate the size of a table's committed rows at the storage nodes. Return 0 if this node has the rows."""
+    if not store.is_remote or is_temporary(table.oid):
+        return 0
+    store.count_rows(table.storage, snapshot)  # A gateway that has just started has no estimate yet.
+    return store.estimate_bytes(table.storage)
+
+
+def _too_large(table: Table, room_bytes: float, *, is_rewrite: bool) -> SqlError:
+    return SqlError(
+        "54000",
+        f'table "{table.name}" is too large to be {"rewritten" if is_rewrite else "indexed"} in one transaction',
+        detail=f"transaction_bytes_max and the free disk space of the nodes allow {int(room_bytes) >> 20} MiB.",
+        hint="Add a new column or table, fill it in batches, and rename it."
+        if is_rewrite
+        else "Use CREATE INDEX CONCURRENTLY or REINDEX CONCURRENTLY on each table or partition, without user-defined "
+        "functions. Add a constraint afterward, with USING INDEX.",
+    )
+
+
 _YIELD: Batch = []
 
 
@@ -208,9 +229,12 @@ def _write_scanned(
 ) -> Work:
     """Scan `before` and write the output of `scan`: the entries of a new index of `after`, or all its rows."""
     transaction, context, draft = environment.transaction, environment.context, environment.draft
+    room_bytes = environment.room_bytes()
     try:
         draft.is_indexing = True
         for pairs in _stored_rows(environment, before):
+            if writes.size_bytes > room_bytes:
+                raise _too_large(before, room_bytes, is_rewrite=after.storage != before.storage)
             for _ in writes.add(scan(transaction, pairs, context)):
                 yield _YIELD
             yield _YIELD
@@ -418,6 +442,8 @@ def _rewrite_rows(
     visible: Catalog | None,
 ) -> Work:
     transaction, context = environment.transaction, environment.context
+    if table_bytes(transaction.store, transaction.snapshot, before) > (room_bytes := environment.room_bytes()):
+        raise _too_large(before, room_bytes, is_rewrite=True)
     if transform is None:
         # If two rows collide in a secondary unique index, one of them is read again. Such rows can exist if that index
         # was never completed.

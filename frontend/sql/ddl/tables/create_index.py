@@ -50,7 +50,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     ):
         return "CREATE INDEX"
     # A job starts after COMMIT, which a rollback-only session never reaches.
-    is_job = (node.concurrently or node.asynchronous) and not (
+    is_large = environment.later is not None and found.partition_key is None  # The session waits for a job.
+    is_job = (node.concurrently or node.asynchronous or is_large) and not (
         is_temporary(found.oid) or environment.context.is_rollback_only
     )
     index = index_record(
@@ -75,8 +76,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         index = msgspec.structs.replace(index, valid=False)
     table = attach(environment, found, index)
     if builds_later or (is_job and node.asynchronous):
-        command = "CREATE INDEX CONCURRENTLY" if node.concurrently else "CREATE INDEX ASYNC"
-        index_jobs.submit(environment, table, index, command)
+        command = "CREATE INDEX CONCURRENTLY" if node.concurrently else "CREATE INDEX"
+        index_jobs.submit(environment, table, index, "CREATE INDEX ASYNC" if node.asynchronous else command)
     if not builds_later:
         yield from table_rewrite.build_index(environment, table, index)
     if not node.only:

@@ -1,0 +1,84 @@
+"""The keys of a bulk transaction in 8 bytes each, which is little enough to keep for the conflict window.
+
+    sender: add ──▶ sorted blocks ──▶ last fragments ──▶ members ──▶ parts of the event ──▶ gateways, restarted members
+
+An entry is a 62-bit hash of a key, followed by two bits of strength, in little-endian order. Only the sender works on
+each entry; the other nodes copy the blocks and search them. Two keys with the same hash cause a false conflict, but no
+conflict is ever missed.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from functools import partial
+
+from journal.adjudication.conflict_keys import CONFLICT_SUM, NONE, STRENGTH, TouchedKeys
+from journal.event import FIRST_TABLE, Write
+
+KEY_HASHES = 255
+"""Takes the place of a LockStrength in `Fragment.relations` and `Event.relations`, beside a block of entries."""
+
+HASHES_MAX = 4_000_000
+"""A transaction with more keys sends no hashes. They must fit into one message to a gateway."""
+
+_ENTRY_BYTES = 8
+_BUCKETS = 251  # Each is sorted in one step.
+_PRIME = 3_141_592_653_589_793_239
+"""The hash of a key is its remainder. That is cheap, and the entries of consecutive keys compress well."""
+
+
+class KeyHashes:
+    """The keys that a transaction writes or locks in tables, with their strengths. Hot path: `add`."""
+
+    def __init__(self, blocks: Iterable[bytes] = ()) -> None:
+        self._buckets: defaultdict[int, array[int]] = defaultdict(partial(array, "Q"))
+        for block in blocks:
+            self.add_block(block)
+
+    def __len__(self) -> int:
+        return sum(map(len, self._buckets.values()))
+
+    def add(self, writes: Iterable[Write]) -> None:
+        """Add the checked keys among these writes. They can be searched only in a copy that is made from `blocks`."""
+        buckets, number_of = self._buckets, int.from_bytes
+        for key, _, kind in writes:
+            if (strength := STRENGTH[kind]) and key >= FIRST_TABLE:
+                hashed = number_of(key) % _PRIME
+                buckets[hashed % _BUCKETS].append(hashed << 2 | strength - 1)
+
+    def blocks(self, bytes_max: int) -> Iterator[bytes]:
+        """Remove all entries, and yield them in blocks for `add_block`."""
+        count = bytes_max // _ENTRY_BYTES
+        while self._buckets:
+            entries = array("Q", sorted(self._buckets.popitem()[1]))
+            for start in range(0, len(entries), count):
+                yield entries[start : start + count].tobytes()
+
+    def add_block(self, block: bytes) -> None:
+        """Add the next block. No content raises an exception, because a block comes from the log."""
+        bucket = (int.from_bytes(block[:_ENTRY_BYTES], "little") >> 2) % _BUCKETS
+        self._buckets[bucket].frombytes(block[: len(block) - len(block) % _ENTRY_BYTES])
+
+    def strength(self, key: bytes) -> int:
+        """Return the strength of the strongest access to `key`, or NONE if it is not accessed."""
+        hashed = int.from_bytes(key) % _PRIME
+        entries = self._buckets[hashed % _BUCKETS]
+        end = bisect_right(entries, hashed << 2 | 3)
+        return (entries[end - 1] & 3) + 1 if end and entries[end - 1] >> 2 == hashed else NONE
+
+    def excludes(self, other: KeyHashes | TouchedKeys) -> bool:
+        """Check whether the two sets have a common key with conflicting strengths."""
+        if isinstance(other, TouchedKeys):
+            groups = other.by_strength.items()
+            return any(self.strength(key) + strength >= CONFLICT_SUM for strength, keys in groups for key in keys)
+        for bucket, entries in self._buckets.items():
+            theirs = other._buckets[bucket]
+            if entries and theirs and entries[0] <= theirs[-1] | 3 and theirs[0] <= entries[-1] | 3:
+                strongest = {entry >> 2: (entry & 3) + 1 for entry in entries}
+                common = [entry for entry in theirs if entry >> 2 in strongest]
+                if any(strongest[entry >> 2] + (entry & 3) + 1 >= CONFLICT_SUM for entry in common):
+                    return True
+        return False

@@ -1,0 +1,17 @@
+"""A node of `tests.long_timeouts` for which a few thousand rows are a bulk transaction that has too many locks."""
+
+from __future__ import annotations
+
+import runpy
+from dataclasses import replace
+
+from deploy.server.node import member
+from frontend.session.state import retry
+from frontend.transaction import cross_region_locks, lock_requests, locks, remote_locks
+
+if __name__ == "__main__":
+    for module in (retry, cross_region_locks, lock_requests, locks, remote_locks):
+        vars(module)["LOCKS_MAX"] = 500
+    usual = member.replica_settings
+    vars(member)["replica_settings"] = lambda *arguments: replace(usual(*arguments), bulk_keys_max=1000)
+    runpy.run_module("tests.long_timeouts", run_name="__main__")
