@@ -42,7 +42,7 @@ from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, chain, compress
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 from journal.adjudication.conflict_keys import (
     CONFLICT_SUM,
@@ -92,6 +92,8 @@ _UNKNOWN_KIND = Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock
 _RENEWAL_STEP_KEYS = 30_000
 
 KEYS_MAX_DEFAULT = 3_000_000
+
+Value = TypeVar("Value")
 
 History = Callable[[int, int], Iterable[Event]]
 """history(after_ts, through_ts) yields the events with after_ts < commit_ts <= through_ts, in order."""
@@ -308,8 +310,7 @@ class Adjudicator:
         count = len(writes) + len(locks)
         if count > self.bulk_keys_max and (keys := self._keys_since(snapshot, count)) is not None:
             # Reading all writes back from their spill files would pause the node for seconds.
-            writes = {key: writes[key] for key in keys if key in writes}
-            locks = {key: locks[key] for key in keys if key in locks}
+            writes, locks = _only(writes, keys), _only(locks, keys)
         rare = snapshot < self._rare_ts
         if rare or len(writes) + len(locks) <= FEW_KEYS or not self._is_untouched(writes, locks, snapshot):
             # The check uses only keys and kinds.
@@ -760,6 +761,10 @@ class Adjudicator:
         self._recent.put_before(older._recent)
         self._rare_ts = max(self._rare_ts, older._rare_ts)
         self.known_since = after
+
+
+def _only(items: Mapping[bytes, Value], keys: Iterable[bytes]) -> dict[bytes, Value]:
+    return {key: items[key] for key in keys if key in items}
 
 
 def _newest_excluding(last: LastAccesses, key: bytes, strength: int) -> int:

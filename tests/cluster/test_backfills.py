@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from threading import Event
 
 import psycopg
@@ -105,6 +105,29 @@ def test_writers_of_the_same_rows_never_fail(nodes: list[Server], is_new: bool) 
             count = bulk.execute("update t set a = a + 1 where id > 0").rowcount
         assert count > ROWS
         assert bulk.execute("select sum(a), max(a), sum(b) from t").fetchone() == (count, 1, len(rounds))
+
+
+def test_a_starving_backfill_locks_its_table(nodes: list[Server]) -> None:
+    """Each attempt waits for a row that was inserted while the previous attempt waited."""
+    waits = "select locktype from pg_locks where not granted"
+    with ThreadPoolExecutor(1) as pool, nodes[0].connect() as bulk, nodes[0].connect() as db, ExitStack() as stack:
+        holders = [stack.enter_context(nodes[0].connect()) for _ in range(3)]
+        db.execute(FILL.encode())
+        for number, holder in enumerate(holders):
+            holder.execute("insert into t values (%s, 0, 0)", [ROWS + 1 + number])
+            holder.execute(f"begin; update t set b = 1 where id = {ROWS + 1 + number}".encode())
+            if number:
+                holders[number - 1].execute("commit")
+            else:
+                backfill = pool.submit(bulk.execute, "update t set a = a + 1 where id > 0")
+            pids = holder.info.backend_pid, bulk.info.backend_pid
+            while db.execute("select %s = any(pg_blocking_pids(%s))", pids).fetchone() != (True,):
+                assert not backfill.done()
+                time.sleep(0.1)
+            assert (("relation",) in db.execute(waits.encode()).fetchall()) == (number == 2)
+        holders[-1].execute("commit")
+        assert backfill.result().rowcount == ROWS + 3
+        assert db.execute("select sum(a), sum(b) from t").fetchone() == (ROWS + 3, 3)
 
 
 @pytest.mark.parametrize("level", LEVELS[1:])
