@@ -464,7 +464,7 @@ class StagedWrites:
         """Finish or discard the writes of large transactions that a crash or shutdown interrupted.
 
         Rows that were not visible yet are deleted; if their transaction did commit, its event is delivered again. The
-        others can be read at once, and the caller must `move` them.
+        others can be read immediately, and the caller must `move` them.
         """
         delete_unfinished(self._database)
         batch = WriteBatch(raw_mode=True)

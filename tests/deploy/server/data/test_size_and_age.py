@@ -29,7 +29,10 @@ def test_a_restart_does_not_replay_a_large_commit() -> None:
             server.kill()
         server.start()
         log = server.log.read_bytes()[server.log_offset :].decode()
-        print(f"{ROWS} rows: ready after {server.busy_seconds:.1f} s;", *re.findall("storage view opened.*", log))
+        print(
+            f"{ROWS} rows: ready after {server.busy_seconds:.1f} s of CPU time;",
+            *re.findall("storage view opened.*", log),
+        )
         assert ", 0 events replayed" in log
         with server.connect() as session:
             assert session.execute("SELECT sum(n) FROM t").fetchone() == (ROWS * (ROWS + 1) // 2,)
