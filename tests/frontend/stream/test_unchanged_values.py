@@ -51,7 +51,7 @@ OPERATIONS = (
     f"CREATE INDEX ON t (md5(large)); {BUMP}",
     "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS "
     "'BEGIN NEW.n := NEW.n + length(OLD.medium); RETURN NEW; END'; "
-    f"CREATE TRIGGER f BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION f(); {BUMP}",
+    f"CREATE TRIGGER f BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION f(); {BUMP}; DROP FUNCTION f CASCADE",
     f"ALTER TABLE t ADD extra text DEFAULT repeat('e', 2500); {BUMP}",
     BUMP,
     f"ALTER TABLE t DROP extra; {BUMP}",
@@ -119,7 +119,7 @@ def check_operations(server: Server, ours: Connection, theirs: Connection, defin
             history = ours.execute(f"SELECT before, after FROM sys.journal WHERE position = {position}").fetchall()
             assert applied(before, history) == after, operation
             assert applied(before, run(streamed(server, ours.info.dbname, position))) == after, operation
-            if "-u" not in operation and not column(theirs, "SELECT 1 FROM pg_trigger"):  # Undo cannot reverse those.
+            if "-u" not in operation:  # Undo goes row by row, and cannot exchange unique values.
                 with ours.transaction(force_rollback=True):
                     ours.execute("\n".join(column(ours, f"SELECT sys.undo_sql({txid})")))
                     assert column(ours, ROWS) == before, operation
