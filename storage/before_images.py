@@ -22,7 +22,7 @@ from typing import Any, Protocol, cast
 from journal.event import Event
 from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.large_values import MARK
-from storage.encoding.versions import check, inverted
+from storage.encoding.versions import LIMITED, inverted
 from storage.fork_pin import ITERATOR_OWNERS
 from storage.view import StorageView
 from storage.waiting import ReadFailed
@@ -73,6 +73,7 @@ class BeforeImages:
 
     def __init__(self, view: StorageView) -> None:
         ITERATOR_OWNERS.add(self)
+        view.readers.add(self)
         self.upcoming: Upcoming = tuple  # a local read gains nothing from it
         self._view = view
         self._iterator: Any = None
@@ -95,14 +96,12 @@ class BeforeImages:
         if value or view.store.layers or commit_ts <= view.store.archived_us:
             return view.store.get(key, commit_ts - 1)
         if self._iterator is None:
-            self._iterator = view.written_database().iter()
+            self._iterator = view.written_database().iter(read_opt=LIMITED)
         iterator = self._iterator
         iterator.seek(key + inverted(commit_ts - 1))
         found = iterator.key()
         if found is None or found[:-8] != key:
-            if found is None:
-                check(iterator, view.written_database())
-            return None
+            return view.store.get(key, commit_ts - 1) if found is None else None
         return view.store.whole(key, iterator.value(), commit_ts - 1) or None
 
     def advance_past(self, event: Event) -> None:

@@ -473,6 +473,12 @@ WORKLOADS: dict[str, Workload] = {
         "CREATE TABLE visit AS SELECT i AS id, i % 5000 + 1 AS product_id, md5(i::text) AS session, now() AS at "
         "FROM generate_series(1, 100000) i",
     )._replace(needs_gateway=True),
+    "bloom_filters": sql(
+        "look up a missing uuid among 50,000 rows of 1 kB",
+        "SELECT body FROM upload WHERE id = md5('missing' || {order})::uuid",
+        "CREATE TABLE upload (id uuid PRIMARY KEY, body text); "
+        "INSERT INTO upload SELECT md5(i::text)::uuid, repeat(md5(i::text), 32) FROM generate_series(1, 50000) i",
+    ),
     "tombstone_skip": sql(
         "job queue: poll for the oldest job after 2,000 were done",
         "SELECT * FROM job ORDER BY id LIMIT 1",

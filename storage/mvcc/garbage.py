@@ -22,16 +22,15 @@ from rocksdict import WriteBatch
 
 from storage import steps
 from storage.encoding import keys
-from storage.encoding.large_values import MARK
+from storage.encoding.large_values import MARK, decode_abridged, whole_bytes
 from storage.encoding.versions import (
     ARCHIVE_PREFIX,
+    LIMITED,
     VERSION_LENGTH,
-    delete_keys,
-    inverted,
-    key_of,
     newest_version,
     stored_between,
     timestamp_of,
+    versions_of,
     write_batch,
 )
 from storage.mvcc import version_archive
@@ -90,6 +89,8 @@ class GarbageCollector:
         self._staged = staged
         self._row_counts = row_counts
         self._sizes = sizes
+        self._deleted = staged.deleted
+        self._collected = QUEUE_PREFIX  # all earlier queue records are deleted, and would have to be stepped over
         self.dropped_count = 0
         self._archived: bytes = database.get(version_archive.RECORD_KEY) or b""  # the last archived queue record
         stored = database.get(HORIZON_KEY)
@@ -132,6 +133,7 @@ class GarbageCollector:
         self._sizes.save(batch, version_archive.RECORD_KEY, record)
         writes = batch.len()
         write_batch(self._database, batch)
+        self._deleted.note_keys(versions)
         self._archived = record
         return writes
 
@@ -149,7 +151,8 @@ class GarbageCollector:
         done = size = 0
         removed_through = self.horizon
         versions: dict[bytes, bytes] = {}
-        for stored, value in self._queued(QUEUE_PREFIX, horizon):
+        records: dict[bytes, bytes] = {}
+        for stored, value in stored_between(self._database, self._collected, QUEUE_PREFIX + _U64.pack(max(0, horizon))):
             if done >= keys_max or size >= steps.BYTES_MAX:
                 break
             superseded_at = version_archive.superseded_at(stored)
@@ -164,10 +167,13 @@ class GarbageCollector:
                 size += self._collect_key(prefix + key, superseded_at, versions)
             else:
                 batch.delete(stored)
+                records[stored] = value
             removed_through = max(removed_through, superseded_at)
         for stored in versions:
             batch.delete(stored)
         self._sizes.remove(versions)  # archived versions have a reserved prefix, which has no size
+        if done >= keys_max or size >= steps.BYTES_MAX:
+            horizon = min(horizon, removed_through)  # a table's archived versions are counted only if they go first
         for stored, prefix in [*self._queued(DROPPED_PREFIX, horizon), *self._queued(DROPPED_INDEXES_PREFIX, horizon)]:
             done += 1
             self.dropped_count += 1
@@ -178,6 +184,8 @@ class GarbageCollector:
             self.horizon = removed_through
             self._sizes.save(batch, HORIZON_KEY, _U64.pack(removed_through))
             write_batch(self._database, batch)
+            self._collected = max(records, default=self._collected)
+            self._deleted.note_keys(versions | records)
         return done
 
     def delete_older(self, prefix: bytes, before_us: int, keys_max: int) -> Iterator[None]:
@@ -211,29 +219,31 @@ class GarbageCollector:
             self._row_counts.forget(storage_id)
             batch.delete(record_key(storage_id))
         self._staged.forget(prefix, batch)
-        self._sizes.forget(prefix, batch)
-        delete_keys(batch, prefix, keys.successor(prefix))
+        self._deleted.delete_relation(batch, prefix, self._sizes.forget(prefix, batch))
 
     def _collect_key(self, key: bytes, superseded_at: int, found: dict[bytes, bytes]) -> int:
         """Add to `found` the versions of `key` before `superseded_at`, and that version too if it is a tombstone.
 
         Their large values are added too, unless they are still needed. Returns the size of the values that were read.
         """
-        iterator, size = self._database.iter(), 0
-        iterator.seek(key + inverted(superseded_at))
-        # If a version is already in `found`, so are all older ones.
-        while (stored := key_of(iterator, self._database))[:-VERSION_LENGTH] == key and stored not in found:
-            size += len(value := iterator.value())
+        size = 0
+        for stored, value in versions_of(self._database, key, superseded_at):
+            if stored in found:  # then so are all older ones
+                break
+            size += len(value)
             if timestamp_of(stored) < superseded_at or not value:
                 found[stored] = value
                 if value >= MARK:
-                    found |= dict.fromkeys(self._released(key.removeprefix(ARCHIVE_PREFIX), value, superseded_at), b"")
-            iterator.next()
+                    for released in self._released(key.removeprefix(ARCHIVE_PREFIX), value, superseded_at):
+                        found[released] = b""
+                        self._deleted.note(
+                            released, released, whole_bytes(value) // len(decode_abridged(value).suffixes)
+                        )
         return size
 
     def _released(self, key: bytes, value: bytes, superseded_at: int) -> set[bytes]:
         """Return the stored keys of the large values that a version has, and the one that superseded it has not."""
-        database, iterator = self._database, self._database.iter()
+        database, iterator = self._database, self._database.iter(read_opt=LIMITED)
         newer = newest_version(iterator, database, key, superseded_at)
         newer = newer or newest_version(iterator, database, ARCHIVE_PREFIX + key, superseded_at)
         return references(key, value) - references(key, newer[1] if newer else b"")

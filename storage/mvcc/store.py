@@ -34,7 +34,18 @@ from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys, large_values
 from storage.encoding.large_values import MARK, apply_patch, decode_abridged, is_abridged, with_values
-from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, DamagedView, check, inverted, newest_version
+from storage.encoding.versions import (
+    ARCHIVE_PREFIX,
+    FILTERED,
+    FILTERED_LENGTH,
+    LIMITED,
+    SENTINEL,
+    VERSION_LENGTH,
+    DamagedView,
+    inverted,
+    newest_version,
+    versions_of,
+)
 from storage.mvcc.scans import (
     ArchiveScan,
     LayerScan,
@@ -56,9 +67,9 @@ ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables an
 STEPS_TRIED = 8  # after this many non-adjacent keys in a row, stop trying next() before seek()
 NEAR_ROWS = 32  # rows that a scan reads with the shared iterator before it creates its own
 
-_U64 = struct.Struct(">Q")
-_MAXIMUM = 0xFFFFFFFFFFFFFFFF
-_UNVERSIONED = slice(-8)
+_pack = struct.Struct(">q").pack  # of ~timestamp, the same as `inverted`
+_WITHOUT_VERSION = slice(-VERSION_LENGTH)
+_LAST_FILTERED = slice(FILTERED_LENGTH - 1, FILTERED_LENGTH)  # empty if a key is too short for the Bloom filters
 
 _ROWS = keys.prefix(0, 0)[-2:]
 """Last two bytes of the key prefix of a table's rows. Any other value denotes an index."""
@@ -91,8 +102,9 @@ class VersionedStore:
     """
 
     __slots__ = (
-        "_iterator", "_iterator_age", "archived_us", "cache", "collected_us", "count_rows", "database", "direct_loads",
-        "estimate_bytes", "first_live_keys", "layers", "recent", "remote_horizon", "written_since_publish",
+        "_filtered", "_iterator", "_iterator_age", "archived_us", "cache", "collected_us", "count_rows", "database",
+        "direct_loads", "estimate_bytes", "first_live_keys", "layers", "recent", "remote_horizon",
+        "written_since_publish",
     )  # fmt: skip
 
     is_remote = False
@@ -110,6 +122,7 @@ class VersionedStore:
         self.estimate_bytes: Callable[[int], int]
         self.archived_us = self.collected_us = self.remote_horizon = 0
         self._iterator: Any = None
+        self._filtered: Any = None  # a second shared iterator, which skips files by their Bloom filters
         self._iterator_age = 0  # events applied since the iterator was created
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
@@ -120,15 +133,15 @@ class VersionedStore:
             if commit_ts <= snapshot and value < large_values.MARK:
                 return value or None
             self._iterator = None
-        if self.layers or snapshot < self.archived_us:
-            version = self.get_version(key, snapshot)
-            return (version[1] or None) if version is not None else None
+        if self.layers or snapshot < self.archived_us or key[_LAST_FILTERED]:
+            version = self._stored_version(key, snapshot, in_archive=snapshot < self.archived_us)
+            return (self._filled(key, version, snapshot) or None) if version is not None else None
         iterator = self._iterator or self._renew()
-        iterator.seek(key + _U64.pack(_MAXIMUM - snapshot))
+        iterator.seek(key + _pack(~snapshot))
         found = iterator.key()
-        if found is None or found[_UNVERSIONED] != key:
-            if found is None:
-                check(iterator, self.database)
+        if found is None:
+            return self._get_bounded(key, snapshot)
+        if found[_WITHOUT_VERSION] != key:
             return None
         value = iterator.value()
         return value or None if value < MARK else self.whole(key, value, snapshot)
@@ -170,6 +183,13 @@ class VersionedStore:
         if snapshot < self.collected_us:
             raise ReadFailed("snapshot too old", sqlstate="72000")
         raise DamagedView(f"view {self.database.path()}: a large value of a row is missing")
+
+    def _get_bounded(self, key: bytes, snapshot: int) -> bytes | None:
+        """Read a key at which the shared iterator has given up or failed."""
+        if self._iterator_age:
+            self.release()  # it also steps over the keys that were written after its creation
+        _, value = next(versions_of(self.database, key, snapshot), (key, b""))
+        return self.whole(key, value, snapshot) or None
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of `key` at `snapshot`, or None if absent or deleted, using and filling the row cache.
@@ -239,7 +259,7 @@ class VersionedStore:
         Adjacent keys, as the rows of an index range often are, are reached with next() instead of a seek.
         """
         iterator = self._iterator or self._renew()
-        suffix = _U64.pack(_MAXIMUM - snapshot)
+        suffix = _pack(~snapshot)
         found: list[bytes | None] = []
         steps_left = STEPS_TRIED
         is_at_last = False  # the iterator is at the previous key; from elsewhere, next() may skip the wanted version
@@ -252,17 +272,21 @@ class VersionedStore:
                     steps_left = STEPS_TRIED
                     continue
                 steps_left -= 1
+            elif found and key[_LAST_FILTERED]:  # the keys are scattered or absent
+                found.append(VersionedStore.get(self, key, snapshot))
+                continue
             iterator.seek(key + suffix)
             stored = iterator.key()
             is_at_last = stored is not None and stored[:-8] == key
             if stored is None:
-                check(iterator, self.database)
-            found.append(iterator.value() or None if is_at_last else None)
+                found.append(self._get_bounded(key, snapshot))
+            else:
+                found.append(iterator.value() or None if is_at_last else None)
         return found
 
     def _renew(self) -> Any:
-        iterator = self._iterator = self.database.iter()
-        return iterator
+        self._iterator = self.database.iter(read_opt=LIMITED)
+        return self._iterator
 
     def applied(self, events: Sequence[Event]) -> None:
         """Update the caches for newly applied events, which every later access to `database` must see."""
@@ -279,8 +303,8 @@ class VersionedStore:
             self.release()
 
     def release(self) -> None:
-        """Release the shared iterator, which keeps RocksDB files and memory from being freed."""
-        self._iterator = None
+        """Release the shared iterators, which keep RocksDB files and memory from being freed."""
+        self._iterator = self._filtered = None
         self._iterator_age = 0
 
     @property
@@ -303,8 +327,9 @@ class VersionedStore:
             An object that the worker must keep alive, because freeing it might take a lock.
         """
         self.cache.is_worker = True
-        iterator, self._iterator = self._iterator, None
-        return iterator
+        iterators = self._iterator, self._filtered
+        self.release()
+        return iterators
 
     def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
         """Check whether any of the keys has a version after `snapshot` and no later than `newest`."""
@@ -329,21 +354,30 @@ class VersionedStore:
         A tombstone is returned with the value b"".
         """
         version = self._stored_version(key, snapshot)
-        if version is None or not is_abridged(key, version[1]):
-            return version
-        commit_ts, value = version
-        if all(decode_abridged(value).suffixes.values()):
-            return commit_ts, self.whole(key, value, snapshot)
-        return commit_ts, apply_patch(value, self.get(key, commit_ts - 1))
+        return (version[0], self._filled(key, version, snapshot)) if version is not None else None
 
-    def _stored_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
+    def _filled(self, key: bytes, version: tuple[int, bytes], snapshot: int) -> bytes:
+        """Return the whole value of a result of `_stored_version`."""
+        commit_ts, value = version
+        if not is_abridged(key, value):
+            return value
+        if all(decode_abridged(value).suffixes.values()):
+            return self.whole(key, value, snapshot)
+        return apply_patch(value, self.get(key, commit_ts - 1))
+
+    def _stored_version(self, key: bytes, snapshot: int, *, in_archive: bool = True) -> tuple[int, bytes] | None:
         """Return the same as `get_version`, except that the value may be a stub, or a patch from a layer."""
         version = self.recent.find(key)
         if version is not None and version[0] <= snapshot and version[1] < MARK:
             return version
-        iterator = self.database.iter()
+        if version is not None:
+            self.release()  # the shared iterators may lack versions of this key
+        if key[_LAST_FILTERED] and ENABLED.bloom_filters:
+            iterator = self._filtered = self._filtered or self.database.iter(read_opt=FILTERED)
+        else:
+            iterator = self._iterator or self._renew()
         version = newest_version(iterator, self.database, key, snapshot)
-        if version is None and self.archived_us:
+        if version is None and in_archive and self.archived_us:
             version = newest_version(iterator, self.database, ARCHIVE_PREFIX + key, snapshot)
         if version is not None and not version[0]:
             committed = self.direct_loads.get(key[: keys.PREFIX_LENGTH])  # None: the direct load has not committed
@@ -389,7 +423,7 @@ class VersionedStore:
     def fresh_iterator(self) -> Any:
         """Return the shared iterator, recreating it if events were applied since its creation."""
         if self._iterator is None or self._iterator_age:
-            self._iterator_age = 0
+            self.release()
             return self._renew()
         return self._iterator
 
@@ -408,11 +442,10 @@ class VersionedStore:
         kind = ReverseScan if reverse else Scan
         if snapshot < self.archived_us:
             # More versions may be archived during the scan.
-            archived = kind(
-                PinnedDatabase(database), ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot
-            )
+            end = ARCHIVE_PREFIX + (high or SENTINEL)
+            archived = kind(PinnedDatabase(database, end), ARCHIVE_PREFIX + low, end, snapshot)
             # If both have a visible version of a key, the one in the main range is newer.
-            current = kind(PinnedDatabase(database), low, high, snapshot)
+            current = kind(PinnedDatabase(database, high or SENTINEL), low, high, snapshot)
             return MergedScan(ArchiveScan(archived), current, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints

@@ -30,7 +30,7 @@ from storage.encoding.large_values import (
     values_of,
     whole_bytes,
 )
-from storage.encoding.versions import VALUES_PREFIX, DamagedView, inverted, newest_version, write_batch
+from storage.encoding.versions import LIMITED, VALUES_PREFIX, DamagedView, inverted, newest_version, write_batch
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW, StagedLayer
 from storage.optimizations import ENABLED
 from storage.store import Scan
@@ -78,7 +78,7 @@ class ValueWriter:
 
     def __init__(self, database: Any, layers: Sequence[StagedLayer], horizon: int = 0) -> None:
         self._database = database
-        self._iterator = database.iter()
+        self._iterator = database.iter(read_opt=LIMITED)
         self._layers = layers
         self._horizon = horizon
         self._unwritten: dict[bytes, tuple[int, bytes]] = {}
