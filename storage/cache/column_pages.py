@@ -290,9 +290,7 @@ class ReadAhead:
         scan.snapshot = snapshot
         try:
             scan.fetch()
-        except (
-            ReadFailed
-        ):  # It has paused for so long that its large values were collected. The next query starts anew.
+        except ReadFailed:  # Its large values have expired during a long pause. The next query starts anew.
             scan.done = True
         if scan.done or not scan.has_room():
             cache.begun.pop(scan.table, None)

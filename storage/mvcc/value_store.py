@@ -35,10 +35,10 @@ from storage.mvcc.scans import BYTES_PER_BATCH_ROW, StagedLayer
 from storage.optimizations import ENABLED
 from storage.store import Scan
 
-SEPARATE_BYTES_MIN = 8 << 10
+SEPARATE_BYTES_MIN = 16 << 10
 """A new value of this size is stored separately at once. A smaller one stays in its row until a patch refers to it.
 
-Below the size of a RocksDB block, a second lookup would cost a scan more than the value itself.
+The second lookup costs a scan about 10 µs for each row, which would double its time with values of 8 kB.
 """
 
 PLACE_LENGTH = 2

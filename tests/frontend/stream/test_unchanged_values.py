@@ -7,6 +7,7 @@ the pgoutput messages of PostgreSQL. The values compress so well that PostgreSQL
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -28,7 +29,7 @@ TABLES = {
     "partitions": f"CREATE TABLE t ({COLUMNS}, PRIMARY KEY (id)) PARTITION BY RANGE (id); "
     "CREATE TABLE t1 PARTITION OF t FOR VALUES FROM (0) TO (50); CREATE TABLE t2 PARTITION OF t DEFAULT",
 }
-FILL = "INSERT INTO t SELECT i, 0, i, repeat('m', 3000) || i, repeat('l', 9000) || i FROM generate_series({}, {}) i"
+FILL = "INSERT INTO t SELECT i, 0, i, repeat('m', 3000) || i, repeat('l', 17000) || i FROM generate_series({}, {}) i"
 BUMP = "UPDATE t SET n = n + 1"
 OPERATIONS = (
     FILL.format(1, 5),
@@ -44,7 +45,7 @@ OPERATIONS = (
     f"DELETE FROM t WHERE id = 5; {FILL.format(5, 5)}",
     "MERGE INTO t USING (VALUES (1)) v (id) ON t.id = v.id WHEN MATCHED THEN UPDATE SET n = 50",
     f"{BUMP} WHERE id = 5; DELETE FROM t WHERE id = 5",
-    FILL.format(100, 145),  # This and the next one are sent in fragments.
+    FILL.format(100, 127),  # This and the next one are sent in fragments.
     BUMP,
     "DELETE FROM t WHERE id > 100",
     "CREATE INDEX ON t (n)",
@@ -67,7 +68,7 @@ QUERIES = (
     "SELECT * FROM t WHERE id < 4 ORDER BY id DESC",
     "SELECT a.id, md5(b.large) FROM t a JOIN t b ON b.id = a.u ORDER BY 1",
     "SELECT sum(n), count(large), max(length(medium)) FROM t",
-    "SELECT id FROM t WHERE large IS NULL OR large = repeat('l', 9000) || 1 ORDER BY id",
+    "SELECT id FROM t WHERE large IS NULL OR large = repeat('l', 17000) || 1 ORDER BY id",
 )
 LAST = "SELECT position, txid FROM sys.journal ORDER BY position DESC LIMIT 1"
 
@@ -139,12 +140,13 @@ def test_every_reader_after_every_operation(boreal: Server, ours: Connection, or
 
 
 @pytest.mark.release
-def test_the_same_with_spilling_forks_and_duckdb_passes_verification(oracle: Oracle) -> None:
-    server = Server()
+def test_the_same_with_spilling_forks_and_duckdb_passes_verification(oracle: Oracle, tmp_path: Path) -> None:
+    server = Server(tmp_path)
     server.module = "tests.tiny_thresholds"
-    with server, new_database(server.dsn) as ours, new_database(oracle.dsn) as theirs:
+    with server, server.connect(prepare_threshold=None) as ours, new_database(oracle.dsn) as theirs:
         check_operations(server, ours, theirs, TABLES["published"])
-    assert server.verify()["ok"]
+    report = server.verify()
+    assert report["ok"], str(report)
 
 
 VALUES = {
@@ -173,9 +175,9 @@ def test_an_update_journals_at_most_500_bytes(ours: Connection, is_published: bo
 
 @pytest.mark.release
 def test_a_vector_index_follows_updates_of_other_columns(ours: Connection) -> None:
-    vector = "array_fill({}::float4, '{{1000}}')::vector(1000)".format
-    ours.execute("CREATE EXTENSION vector; SET enable_seqscan = off")
-    ours.execute(f"CREATE TABLE t AS SELECT i AS n, {vector('i')} AS v FROM generate_series(1, 200) i")
+    vector = "array_fill({}::float4, '{{600}}')::vector(600)".format
+    ours.execute("CREATE EXTENSION vector")
+    ours.execute(f"CREATE TABLE t AS SELECT i AS n, {vector('i')} AS v FROM generate_series(1, 1500) i")
     ours.execute("CREATE INDEX i ON t USING hnsw (v vector_l2_ops)")
     nearest = f"SELECT n FROM t ORDER BY v <-> {vector(7)} LIMIT 1"
     assert " using i " in " ".join(column(ours, f"EXPLAIN {nearest}"))
