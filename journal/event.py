@@ -117,7 +117,7 @@ class Proposal(msgspec.Struct, array_like=True, gc=False):
             object: a transaction that relies on the whole catalog lists 0 here, and one whose change affects all
             transactions lists 0 in `catalog_changes`.
         catalog_changes: Ids of the objects that this proposal's DDL changes. A transaction id may also be listed, which
-            prevents that transaction from committing (`journal.proposals.transaction_status`).
+            prevents that transaction from committing (`journal.proposals.transaction_status`), or a `floor_id`.
         provenance: The gateway node, user and application that ran the transaction.
         fragments: Number of `Fragment`s that precede this proposal and carry further writes and locks.
     """

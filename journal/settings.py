@@ -6,6 +6,12 @@ import math
 from dataclasses import dataclass
 
 WINDOW_US_DEFAULT = 5 * 60 * 1_000_000
+WINDOWS_KEPT = 3
+"""Number of adjudication windows of events that are retained, in log time, unless a floor has been committed.
+
+The adjudicator may need one window (`Adjudicator.judge`). The others let clients look up the status of their
+transactions.
+"""
 BULK_KEYS_MAX_DEFAULT = 100_000
 
 AppliedBy = tuple[tuple[str, tuple[int, int]], ...]

@@ -334,16 +334,17 @@ class RetentionSettings(msgspec.Struct, frozen=True):
     """How much history a node keeps, and how much disk space it leaves free.
 
     Attributes:
-        retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
-        journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
-            forever. Older events are removed, also on a node without writes, unless a replication slot or an open
-            transaction needs them.
+        retention_hours: How long superseded row versions remain readable, if the disk has room for them. 0 keeps them
+            forever, and the journal too, even if that fills the disk.
+        journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps as
+            many as the disk has room for. Older events are removed, also on a node without writes, unless a replication
+            slot or an open transaction needs them.
         journal_bytes_max: Maximum total size of the events in the journal. The oldest are removed first, regardless of
             age. 0 means no limit.
         disk_reserve_bytes: Free disk space at which a member refuses writes (see docs/guides/disk-space.md). -1 means 1
             GiB, or a quarter of a file system that is smaller than 4 GiB. With 0, writes go on until the disk is full.
         slot_bytes_max: How far a replication slot may fall behind, in bytes of events, before it is invalidated. Events
-            that it needs from the last `retention_hours` are always kept. Corresponds to PostgreSQL's
+            that it needs from the last `retention_hours` are kept if the disk has room. Corresponds to PostgreSQL's
             max_slot_wal_keep_size.
     """
 

@@ -37,12 +37,14 @@ class Committer:
 
     Attributes:
         commits: Histogram of the time that sessions have waited for the journal at COMMIT.
+        room: Paces the writers. A member has one only while that is needed.
     """
 
     def __init__(self, backend: Backend) -> None:
         self._view = backend.view
         self._journal = backend.journal
         self._remote = backend.remote
+        self.room = None if backend.remote is None else backend.remote.disk_room
         self.commits = Histogram()
         self.conflicts = ConflictLog()
 
@@ -57,12 +59,12 @@ class Committer:
         buffer = transaction.buffer
         if buffer.write_only is not None:
             buffer.merge_if_small()
-        if self._remote is not None:
-            room = self._remote.disk_room
+        if self.room is not None:
+            room, lag_seconds = self.room, 0 if self._remote is None else self._remote.write_delay_seconds
             if buffer.bytes > room.transaction_bytes_max and _writes_tables(transaction):
                 _delayed(0, callback, Verdict(Outcome.DISK_FULL, reason=NO_ROOM_FOR_RANGE))
                 return
-            if seconds := max(self._remote.write_delay_seconds, room.delay_seconds(buffer.bytes)):
+            if seconds := max(lag_seconds, room.delay_seconds(buffer.bytes)):
                 callback = partial(_delayed, seconds, callback)
         if (
             buffer.write_only is None
@@ -80,7 +82,7 @@ class Committer:
 
 
 def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdict) -> None:
-    """Pass on a verdict later, so that its session writes less while the storage nodes lag or are nearly full."""
+    """Pass on a verdict later, so that its session writes less while the storage nodes lag or disks fill."""
     asyncio.get_running_loop().call_later(seconds, callback, verdict)
 
 

@@ -7,6 +7,7 @@ A node keeps both for `retention_hours` in any case, so a slot that lags by less
 is honored up to a limit in bytes, measured in LSNs, which are the same on every node. Beyond that limit, the next
 garbage collection invalidates the slot, which is then reported as *lost*. Any node may write the invalidation, because
 all nodes reach the same decision. A second node finds nothing left to write.
+A member that is running out of disk space invalidates lagging slots sooner (`invalidate_needing`).
 
 The rule needs the slots' rows and the event log, but no SQL (`member_slots`). Storage nodes and stateless gateways
 have no event log, and ask their journal member what the slots need (`ask_needed_us`).
@@ -114,10 +115,10 @@ class SlotRetention:
         slots = [] if self._log.large_behind else [slot for slot in self._slots.all() if not slot.lost]
         return [slot for slot in slots if (needed := self._first_of(slot)) and needed.commit_ts < before_us]
 
-    def invalidate_needing(self, before_us: int) -> None:
+    def invalidate_needing(self, before_us: int, fate: str = "erased") -> None:
         """Start invalidating the slots that `needing` returns."""
         for slot in self.needing(before_us):
-            self._slots.invalidate(slot, "Changes that its consumer had not confirmed were erased", _ignore)
+            self._slots.invalidate(slot, f"Changes that its consumer had not confirmed were {fate}", _ignore)
 
     def status(self, slot: Slot, now_us: int) -> Status:
         """Return the slot's pg_replication_slots.wal_status at `now_us` (microseconds since the Unix epoch).

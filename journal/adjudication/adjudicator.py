@@ -15,6 +15,10 @@ older snapshot first loads the missing events from the event log. This also make
 empty, with `known_since` at the last event, and is filled only if a proposal with an older snapshot arrives. For the
 same reason, every check compares only with the snapshot, so that nothing older than the snapshot can change a verdict.
 
+**The floor.** A member whose disk cannot hold the window commits an event that lists a `floor_id`. Proposals with a
+snapshot before that floor are then too old, and the events up to it may be removed. The event follows every such
+snapshot, so all replicas know or reload it.
+
 **Long transactions** would fail merely because of the window. The node that runs one therefore validates it against the
 local adjudicator before proposing it (`renew_snapshot`), and advances its snapshot to the newest event if there is no
 conflict. Until then, the adjudicator retains the events that the transaction needs (`kept_since`), as far as `keys_max`
@@ -76,6 +80,11 @@ _KINDS_OUTSIDE_RANGES = frozenset(
 _COMMITTED = Outcome.COMMITTED
 _UNKNOWN_KIND = Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock")
 
+_BELOW_FLOOR = Verdict(
+    Outcome.TOO_OLD, reason="The conflict window was shortened, because the journal is short of disk space."
+)
+_FLOOR_IDS = -1 << 32  # all other catalog ids are greater
+
 _RENEWAL_STEP_KEYS = 30_000
 
 KEYS_MAX_DEFAULT = 3_000_000
@@ -123,6 +132,11 @@ class _Large(NamedTuple):
     keys: TouchedKeys
 
 
+def floor_id(commit_ts: int) -> int:
+    """Return the entry of `catalog_changes` that makes the snapshots before a past commit timestamp (µs) too old."""
+    return _FLOOR_IDS - commit_ts
+
+
 def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, list[Lock]]:
     """Return (number of conflict-checked keys, strongest lock per relation) for these writes and row locks.
 
@@ -164,11 +178,12 @@ class Adjudicator:
         keys_max: Above this many tracked keys, the oldest are pruned early. They can be reloaded.
         history: Callback that reloads events. Without it, the state must be complete (see `restore`).
         removed_through: Callback that returns the commit timestamp (µs) of the last event that `history` no longer has.
-            That event left the window before it was removed.
+            That event left the window, or a floor passed it, before it was removed.
 
     Attributes:
         known_since: The state covers all keys accessed by events after this commit timestamp (µs).
         kept_since: Snapshot of a local transaction. Later events are retained even after they leave the window.
+        floor: The highest floor (µs) among the events that this object has seen, or 0.
     """
 
     def __init__(
@@ -189,6 +204,7 @@ class Adjudicator:
         self.keys_max = keys_max
         self.known_since = commit_ts if history is not None else 0
         self.kept_since = NEVER
+        self.floor = 0
         self._history = history
         self._may_forget = history is not None
         self._removed_through = removed_through
@@ -409,8 +425,8 @@ class Adjudicator:
         This is rarely called and may read the event log.
         """
         if snapshot < self.known_since:
-            # If events after the snapshot were removed, the last of them is outside the window. Every member therefore
-            # gives the same answer, regardless of how much it has removed.
+            # If events after the snapshot were removed, it is outside the window or below a floor. Every member
+            # therefore gives the same answer, regardless of how much it has removed.
             if self._history is None or snapshot < self._removed_through():
                 return True
             return next(iter(self._history(snapshot, horizon)), None) is not None
@@ -423,6 +439,8 @@ class Adjudicator:
         self, proposal: Proposal, snapshot: int, staged: StagedFragments | None, is_bulk: bool
     ) -> Verdict | None:
         if self._catalog_order and self._catalog_order[-1][0] > snapshot:  # Hot path: tested here to save the call.
+            if snapshot < self.floor:
+                return _BELOW_FLOOR
             conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot)
             if conflict is not None:
                 return conflict
@@ -654,6 +672,7 @@ class Adjudicator:
         for oid in catalog_changes:
             self._catalog[oid] = commit_ts
             self._catalog_order.append((commit_ts, oid))
+            self.floor = max(self.floor, _FLOOR_IDS - oid)
         horizon = commit_ts - self.window_us
         if horizon > self.kept_since:
             horizon = self.kept_since
@@ -681,7 +700,9 @@ class Adjudicator:
         earlier commit with the same id is also after the snapshot), and after a restart the window may hold a million
         events at 17 µs each.
         """
-        after = max(self.commit_ts - self.window_us, min(snapshot, self.known_since - _RECALL_US_MIN), 0)
+        after = max(
+            self.commit_ts - self.window_us, min(snapshot, self.known_since - _RECALL_US_MIN), self._removed_through()
+        )
         if self._history is None or after >= self.known_since:
             return
         older = Adjudicator(window_us=1 << 62, bulk_keys_max=self.bulk_keys_max, keys_max=1 << 62)
@@ -691,6 +712,7 @@ class Adjudicator:
         self._catalog_order.extendleft(reversed(older._catalog_order))
         self._recent.put_before(older._recent)
         self._rare_ts = max(self._rare_ts, older._rare_ts)
+        self.floor = max(self.floor, older.floor)
         self.known_since = after
 
 

@@ -229,6 +229,8 @@ class CatchUp:
         events = self._member.events
         if message.position != events.position or message.raft_index < events.raft_index:
             raise FeedRefused(f"{peer.name} is not ahead of this member")
+        if events.position < events.beginning.judged_through:
+            raise FeedRefused(f"{peer.name} cannot hand over at position {events.beginning.judged_through} yet")
         try:
             await self._member.continue_after(message)
         except StillVoter as error:

@@ -40,6 +40,7 @@ from journal.log.lookup import read_batch
 from journal.log.timelines import Timelines
 from journal.raft.membership import Membership
 from journal.raft.transport import FEED
+from journal.settings import WINDOWS_KEPT
 
 logger = logging.getLogger(__name__)
 
@@ -184,15 +185,23 @@ class FeedServer:
             elif request.base is not BaseWanted.BEGINNING and self.base is not None:
                 async with self.base.lend() as directory:
                     await send(read_base(self._disk, directory))
-                    await send([BaseEnd(events.beginning)])
+                    await send([self._base_end()])
             else:
-                await send([BaseEnd(events.beginning)])
+                await send([self._base_end()])
         except (BorealError, IndexError, OSError) as error:  # the next events to send may have been removed
             logger.info("the feed to %s ended: %s", channel.name, error)
             channel.flush()
             channel.close()
         finally:
             self._count -= 1
+
+    def _base_end(self) -> BaseEnd:
+        events, beginning = self._events, self._events.beginning
+        # The receiver must not adjudicate an entry from before the floor that has let this member remove recent events.
+        if events.retained_after > max(events.commit_ts - WINDOWS_KEPT * self._machine.adjudicator.window_us, 0):
+            position = max(events.position, beginning.judged_through)
+            beginning = msgspec.structs.replace(beginning, judged_through=position)
+        return BaseEnd(beginning)
 
     def _refusal(self, request: FeedRequest) -> str:
         first, last = self._events.first_position, self._machine.frontier.position

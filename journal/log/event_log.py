@@ -395,9 +395,29 @@ class EventLog:
         """Return the commit timestamp of the last removed event. All later events are retained."""
         return self._segments[0].header.previous_ts
 
+    @property
+    def file_bytes(self) -> int:
+        """Return the size of the segments, without the unused end of the newest."""
+        return sum([segment.end for segment in self._segments])
+
     def beginnings(self) -> list[RetentionPoint]:
         """Return the points up to which old segments can be removed, oldest first. The newest segments are kept."""
         return [each._replace(lsn=each.lsn + self._lsn_offset) for each in self._files.beginnings()]
+
+    def segment_ends(self, lsn: int) -> list[RetentionPoint]:
+        """Return the points at which a removal or a cut frees another segment, until one is at or after `lsn`."""
+        points: list[RetentionPoint] = []
+        for header in [segment.header for segment in self._segments[1:]]:
+            if points and points[-1].lsn >= lsn:
+                break
+            position = header.next_position
+            if not header.open_part:
+                if position > self.first_position:
+                    points.append(RetentionPoint(position - 1, header.previous_ts, header.lsn + self._lsn_offset))
+            elif (points[-1].position if points else 0) < position <= self.position:
+                own, following = self.find("position", position), self.find("position", position + 1)
+                points.append(RetentionPoint(position, own.commit_ts, following.lsn))
+        return points
 
     def remove_before(self, beginning: RetentionPoint) -> None:
         """Remove the segments before `beginning`, which must come from `beginnings`.

@@ -56,6 +56,9 @@ class SegmentHeader(msgspec.Struct, array_like=True, omit_defaults=True):
     """LSN of the first event byte after this header, or 0 if the segment was written by a build without LSNs."""
     is_cut: bool = False
     """Whether the segment's first events were removed, which makes all earlier segments obsolete."""
+    judged_through: int = 0
+    """In a log that began with a peer's base snapshot: the position up to which the events must come from a feed,
+    because their verdicts may depend on removed events."""
 
 
 class Segment:

@@ -96,7 +96,7 @@ async def resolve(journal: Journal, txid: int, *, fences: bool = True) -> Transa
         return TransactionStatus.COMMITTED
     if search.is_complete and journal.machine.adjudicator.given_up(txid):
         # The transaction may have committed, and been fenced only afterward, while the search was running.
-        return TransactionStatus.COMMITTED if await search.finds() else TransactionStatus.ABORTED
+        return await search.after_fence()
     if journal.queue.is_pending(txid):
         return TransactionStatus.PENDING
     if not is_current or not search.is_complete or search.began_us > journal.clock.now_us() + CLOCKS_APART_US_MAX:
@@ -112,7 +112,7 @@ async def resolve(journal: Journal, txid: int, *, fences: bool = True) -> Transa
     )
     if not verdict.committed:
         return TransactionStatus.UNKNOWN
-    return TransactionStatus.COMMITTED if await search.finds() else TransactionStatus.ABORTED
+    return await search.after_fence()
 
 
 class _Search:
@@ -142,7 +142,16 @@ class _Search:
         self._after = max(self._after, through)
         return False
 
+    async def after_fence(self) -> TransactionStatus:
+        """Return the outcome of the transaction, which can no longer commit."""
+        if await self.finds():
+            return TransactionStatus.COMMITTED
+        return TransactionStatus.ABORTED if self.is_complete else TransactionStatus.UNKNOWN
+
     async def _reads(self, through: int) -> bool:
         if self._after >= through:
             return False
-        return await self._journal.events.committed_ids.contain(self._txid, self._after, through)
+        events = self._journal.events
+        is_found = await events.committed_ids.contain(self._txid, self._after, through)
+        self.is_complete &= events.retained_after <= self._after  # events may have been removed meanwhile
+        return is_found

@@ -45,6 +45,7 @@ class FreeSpace:
         voters: Returns the names of the voting members.
         disk_bytes: How much more a quorum can store, as of the last `refresh`.
         left_bytes: The same within the quota, less what was ordered since.
+        pacing_bytes: The room by which writers are paced while old events leave the disk, or 0 if they are not.
     """
 
     def __init__(self, own: str, monotonic: Callable[[], float]) -> None:
@@ -54,7 +55,7 @@ class FreeSpace:
         self._spent_bytes = 0
         self.measure: Callable[[], int] = lambda: UNLIMITED
         self.voters: Callable[[], Collection[str]] = lambda: (own,)
-        self.reserve_bytes = 0
+        self.reserve_bytes = self.pacing_bytes = 0
         self.left_bytes = self._granted_bytes = self._own_bytes = self._quorum_bytes = UNLIMITED
         self.disk_bytes = self._quota_end = self._spare_end = UNLIMITED
         self._knows_quorum = False
@@ -95,6 +96,12 @@ class FreeSpace:
         """Return the room of the fullest member that has reported, including this one, within the quota."""
         rooms = (self.quota_bytes, *map(self.room_bytes, (self._own, *self._reports)))
         return min(room for room in rooms if room is not None)
+
+    def pace(self, own_bytes: int, journal_bytes: int) -> None:
+        """Set `pacing_bytes`, given this member's room and the size of its events. A full member slows no writer."""
+        now = self._monotonic()
+        rooms = [own_bytes, *(each.room_bytes for each in self._reports.values() if now - each.at <= FRESH_SECONDS)]
+        self.pacing_bytes = min([room for room in rooms if 0 < room < 2 * journal_bytes], default=0)
 
     def is_full(self, name: str) -> bool:
         """Check whether a member is known to have no room."""

@@ -58,6 +58,7 @@ class Status(msgspec.Struct, array_like=True):
         member_formats: As in `journal.raft.transport`.
         has_holders: Whether members hold read leases.
         is_standby: Whether it has no vote in a cluster with several regions, and so learns of commits late.
+        pacing_bytes: As in `journal.raft.free_space`.
     """
 
     is_ready: bool
@@ -74,6 +75,7 @@ class Status(msgspec.Struct, array_like=True):
     member_formats: dict[str, int]
     has_holders: bool = False
     is_standby: bool = False
+    pacing_bytes: int = 0
 
 
 class Read(msgspec.Struct, array_like=True):

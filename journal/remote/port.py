@@ -134,6 +134,7 @@ class MemberPort:
             transport.member_formats(),
             replica.reads.has_holders,
             not replica.consensus.is_voter and transport.is_multi_region(),
+            replica.space.pacing_bytes,
         )
 
     def _closed_us(self) -> int:

@@ -20,13 +20,8 @@ from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
 from journal.pacing import OTHERS_SHARE
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
+from journal.settings import WINDOWS_KEPT
 
-WINDOWS_KEPT = 3
-"""Number of adjudication windows of events that are always retained, in log time.
-
-The adjudicator may need one window (`Adjudicator.judge`). The others let clients look up the status of their
-transactions.
-"""
 _OVERSIZE_FACTOR = 4
 """Factor by which the Raft log may exceed `compact_bytes` while large events are still being written."""
 
@@ -139,7 +134,7 @@ class LogCompactor:
     @property
     def removable_through(self) -> int:
         """Return the commit timestamp (µs) up to which the journal no longer needs events."""
-        return self._events.commit_ts - self.kept_us
+        return max(self._events.commit_ts - self.kept_us, self._machine.adjudicator.floor)
 
     @property
     def kept_us(self) -> int:
@@ -168,6 +163,7 @@ class LogCompactor:
         self._require_removable(cut.point)
         await self._prepare_removal(cut.point.commit_ts)
         async with self._lock:
+            self._events.write_behind()  # the floor that allows the cut must be durable
             copy = self._events.begin_cut(cut)
             await self._make_durable_in_thread(None)
             if self._in_thread:

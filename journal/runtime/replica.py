@@ -35,7 +35,7 @@ from functools import partial
 
 import msgspec
 
-from journal.adjudication.adjudicator import Adjudicator
+from journal.adjudication.adjudicator import Adjudicator, floor_id
 from journal.adjudication.early_apply import EarlyApplyQueue, EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
 from journal.clock import HybridClock
@@ -442,6 +442,12 @@ class Replica:
     async def commit_nothing(self) -> Verdict:
         """Commit an event without writes, which advances the journal's time."""
         return await self.submit(Proposal(self.transaction_ids.next(), self.frontier.commit_ts))
+
+    async def commit_floor(self, commit_ts: int) -> Verdict:
+        """Make the snapshots before a commit timestamp (µs) too old, so that the events up to it can be removed."""
+        snapshot = self.frontier.commit_ts
+        changes = [floor_id(min(commit_ts, snapshot))]
+        return await self.submit(Proposal(self.transaction_ids.next(), snapshot, catalog_changes=changes))
 
     async def seal_log(self) -> int:
         """Call `RaftLog.seal` when no fsync is in flight, and return its result. Raises OSError."""

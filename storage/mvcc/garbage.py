@@ -193,8 +193,17 @@ class GarbageCollector:
 
     def is_dropped(self, prefix: bytes) -> bool:
         """Check whether the table or index with this key prefix has been dropped, but not yet deleted."""
-        queues = [self._queued(queue, 1 << 63) for queue in (DROPPED_PREFIX, DROPPED_INDEXES_PREFIX)]
-        return any(prefix.startswith(dropped) for queue in queues for _, dropped in queue)
+        return prefix.startswith(tuple(self.dropped_prefixes()))
+
+    def dropped_prefixes(self) -> set[bytes]:
+        """Return the key prefixes for which `is_dropped` holds."""
+        return {each for queue in (DROPPED_PREFIX, DROPPED_INDEXES_PREFIX) for _, each in self._queued(queue, 1 << 63)}
+
+    def oldest_us(self) -> int:
+        """Return the commit timestamp (µs) of the first change whose garbage is left, or 2 ** 63 if there is none."""
+        queues = QUEUE_PREFIX, DROPPED_PREFIX, DROPPED_INDEXES_PREFIX
+        firsts = [next(self._queued(queue, 1 << 63), None) for queue in queues]
+        return min([version_archive.superseded_at(each[0]) for each in firsts if each], default=1 << 63)
 
     def _queued(self, queue: bytes, horizon: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records that were added to a queue before the commit timestamp `horizon`."""

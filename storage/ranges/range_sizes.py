@@ -22,6 +22,16 @@ def size_bytes(view: StorageView) -> int:
     return sum(view.sizes.version_bytes().values()) + sum(size for _, size in _archive_files(view))
 
 
+def history_bytes(view: StorageView) -> int:
+    """Estimate the disk space of a view's old row versions and dropped tables and indexes. Reads no rows."""
+    sizes, dropped = view.sizes.version_bytes(), view.garbage.dropped_prefixes()
+    file_bytes, all_bytes = view.files.rocksdb_property("rocksdb.live-sst-files-size"), sum(sizes.values())
+    # Compression hides old versions from the first figure, and files with other keys hide them from the second.
+    old_bytes = max(file_bytes - all_bytes, sum(size for _, size in _archive_files(view)))
+    dropped_bytes = sum(size for prefix, size in sizes.items() if prefix in dropped or prefix[:4] in dropped)
+    return old_bytes + (file_bytes - old_bytes) * dropped_bytes // max(all_bytes, 1)
+
+
 def _archive_files(view: StorageView) -> list[tuple[bytes, int]]:
     """Return (a key in the file, size) for the files of the version archive, in key order."""
     low, high = ARCHIVE_PREFIX + view.bounds.low, ARCHIVE_PREFIX + view.bounds.high

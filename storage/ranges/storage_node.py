@@ -131,6 +131,7 @@ class StorageNode:
     Attributes:
         range_map: The map as of the system view's frontier.
         views: The views that may be read, up to their own frontiers. They overlap during a split or a merge.
+        forced_us: Returns the timestamp (µs) before which old versions are given up for lack of disk space.
         on_progress: Callbacks that run when a frontier has advanced or `views` has changed. They must not raise.
         on_closing: Callbacks that receive a view just before it is closed. They must release its scans.
     """
@@ -171,6 +172,7 @@ class StorageNode:
         self._routes: list[StorageView | None] = [None]  # for the keys below each edge, and above the last
         self.range_map = RangeMap.read(system_view.store, system_view.snapshot)
         self.views: tuple[StorageView, ...] = ()
+        self.forced_us: Callable[[], int] = int
         self.on_progress: list[Callable[[], None]] = []
         self.on_closing: list[Callable[[StorageView], None]] = []
 
@@ -754,7 +756,7 @@ class StorageNode:
         return min(self._holds.values(), default=self._system_view.snapshot)
 
     async def _kept_since(self) -> int:
-        return self._horizon
+        return max(self._horizon, self.forced_us())
 
     async def _update_horizon(self) -> None:
         while self._limits.retention_us:

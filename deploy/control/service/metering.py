@@ -31,11 +31,15 @@ from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.tables import Tables
 from deploy.server.data.disk_space import default_reserve_bytes
 from frontend.errors import SqlError
+from journal.errors import BorealError
 from journal.raft.free_space import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 1.0
+TRIM_SECONDS = 60.0
+"""How long a sleeping cluster is run so that it gives up history."""
+TRIM_BYTES_MIN = 32 << 20
 FILES_MAX = 200_000
 """How many files of one node are measured."""
 DISK_COPIES = 4
@@ -105,6 +109,41 @@ class Metering:
 
     async def run(self) -> None:
         """Work until the task is canceled."""
+        await asyncio.gather(self._meter(), self._trim_sleepers())
+
+    async def _trim_sleepers(self) -> None:
+        """Wake the cluster whose history is furthest over its limit, because only a running node removes any."""
+        tried: dict[str, int] = {}  # the room after the last attempt
+        while True:
+            await asyncio.sleep(TRIM_SECONDS / 4)
+            if not self._own:  # nothing runs that could need the space
+                continue
+            try:
+                await self.measure()
+                tried = {name: room for name, room in tried.items() if name in self._file_bytes}
+                if (name := self._most_in_excess(tried)) and (record := self._store.get(name)):
+                    tried[name] = self._room_of(record)
+                    async with self._supervisor.awake(name):
+                        await asyncio.sleep(TRIM_SECONDS)
+                    await self.measure()
+                    tried[name] = self._room_of(record)
+            except (BorealError, OSError) as error:
+                logger.warning("could not have a sleeping cluster give up history: %s", error)
+
+    def _room_of(self, record: Cluster) -> int:
+        return max(min(self._room_bytes, self._disk_limits(record).room_bytes), 0)
+
+    def _most_in_excess(self, tried: dict[str, int]) -> str:
+        found = [(0, "")]
+        for record in self._records():
+            name, size_bytes = record.identifier, self._bytes_of(record) - self._table_bytes(record)
+            if size_bytes > TRIM_BYTES_MIN and record.takes_clients and not self._supervisor.is_running(name):
+                room_bytes = self._room_of(record)
+                if 2 * room_bytes < tried.get(name, UNLIMITED):
+                    found.append((size_bytes - room_bytes, name))
+        return max(found)[1]
+
+    async def _meter(self) -> None:
         while True:
             self._is_wanted.clear()
             try:

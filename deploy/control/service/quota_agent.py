@@ -42,6 +42,9 @@ class QuotaAgent:
         self._is_limited = limits.room_bytes < UNLIMITED
         self._estimate_size()
         disk.measure()
+        # The room of a suspended account is 0, which is no reason to give up its history.
+        disk.share_room_bytes = limits.room_bytes if limits.may_deliver else limits.spare_bytes
+        disk.share_reserve_bytes = limits.spare_bytes - disk.share_room_bytes
         if node.member is not None:
             size_bytes = (self._size[1] if self._size else 0) + node.replica.machine.staging.bytes_count
             # The second half of the reserve is left to the control plane.

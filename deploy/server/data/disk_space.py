@@ -20,6 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from journal import system
+from journal.raft.free_space import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
@@ -55,10 +56,13 @@ class DiskSpace:
 
     Args:
         reserve_bytes: The size of the reserve, or None for the default.
+        is_shared: Whether any number of clusters use the disk.
 
     Attributes:
         total_bytes, free_bytes: As of the last `measure`. The ballast file counts as free.
         room_bytes: The free space beyond the reserve. It is not positive while the disk counts as full.
+        share_room_bytes, share_reserve_bytes: The room and the reserve within the account's share of the disk.
+        history_bytes_min: The journal and the old row versions may each take this much, whatever has filled the disk.
         unwritten_bytes: Returns the size of the data that the node holds in memory and has yet to write.
         data_bytes: Returns the size of the node's data, which limits the ballast file.
         is_rewriting: Checks whether a flush or compaction is running, which may need the whole reserve.
@@ -67,7 +71,7 @@ class DiskSpace:
         OSError: The file system cannot be examined.
     """
 
-    def __init__(self, directory: Path, reserve_bytes: int | None) -> None:
+    def __init__(self, directory: Path, reserve_bytes: int | None, *, is_shared: bool = False) -> None:
         self._directory = directory
         self._ballast = directory / BALLAST_NAME
         self._ballast_bytes = 0
@@ -75,6 +79,8 @@ class DiskSpace:
         self.total_bytes, _, self.free_bytes = shutil.disk_usage(directory)
         self.reserve_bytes = default_reserve_bytes(self.total_bytes) if reserve_bytes is None else reserve_bytes
         self.room_bytes = self.total_bytes
+        self.share_room_bytes, self.share_reserve_bytes = UNLIMITED, 0
+        self.history_bytes_min = FILE_BYTES_MIN if is_shared else default_reserve_bytes(self.total_bytes) // 4
         self.unwritten_bytes: Callable[[], int] = int
         self.data_bytes: Callable[[], int] = int
         self.is_rewriting: Callable[[], bool] = bool
@@ -92,7 +98,22 @@ class DiskSpace:
     @property
     def is_tight(self) -> bool:
         """Check whether the room is so small that freeing space must not take any."""
-        return self.room_bytes < self.reserve_bytes // 2
+        return not self.has_room_for(0)
+
+    def has_room_for(self, size_bytes: int, reserves: float = 0.5) -> bool:
+        """Check whether this much can be written, and leaves room of so many times the reserve."""
+        return size_bytes <= min(
+            self.room_bytes - reserves * self.reserve_bytes, self.share_room_bytes - reserves * self.share_reserve_bytes
+        )
+
+    @property
+    def usable_bytes(self) -> int:
+        """Return the room within both the disk and the account's share."""
+        return max(min(self.room_bytes if self.total_bytes else UNLIMITED, self.share_room_bytes), 0)
+
+    def history_bytes_max(self, size_bytes: int, share: float) -> int:
+        """Return the limit for history of this size, which may take a share of the room that it would leave."""
+        return max(round(share * (size_bytes + self.usable_bytes)), self.history_bytes_min)
 
     def measure(self, *, is_starting: bool = False) -> int:
         """Update and return `room_bytes`. Delete the ballast file if little else is free."""

@@ -12,6 +12,10 @@ Where whole segments are too coarse, on a quiet node and for an erasure (`deploy
 at a time, and the Raft log is emptied too. The journal needs events by its own time, which stands still without
 commits, so this may commit an empty transaction.
 
+**The disk is a limit too.** The journal may take half of the room that there would be without it. On a disk that many
+clusters share, the largest journal therefore shrinks first. To meet that limit, the member shortens the conflict window
+(`Replica.commit_floor`), and as a last resort invalidates lagging slots.
+
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.
 """
@@ -20,13 +24,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import NamedTuple
 
+from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.space_recovery import SpaceRecovery
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
@@ -49,6 +53,12 @@ OVERDUE_SHARE = 0.1
 OVERDUE_US_MIN = 60_000_000
 """The log is cut when its oldest event exceeds the age limit by this share, and by at least this time."""
 SKEW_US_MAX = 60_000_000
+DISK_SHARE = 0.5
+SLOTS_FILL_MAX = 1.5
+"""Slots may hold the journal until it has this multiple of the size that the disk allows."""
+WINDOW_US_MIN = 40_000_000
+"""The shortest conflict window. Gateways renew snapshots of half this age before they commit."""
+SLOT = "a replication slot"
 RECENT = "recent transactions (conflict_window_seconds)"
 BASE_IN_USE = "a backup, `boreal data verify` or another member, which is reading the base snapshot"
 LOOP_SHARE = 0.15
@@ -158,9 +168,12 @@ class Retention:
 
     Attributes:
         recovery: Provides the base snapshot when the disk has no room to advance it.
+        disk: Limits the journal's size, unless it is None.
+        give_up_slots: Starts invalidating the slots that need events from before a timestamp (µs).
     """
 
     recovery: SpaceRecovery | None = None
+    disk: DiskSpace | None = None
 
     def __init__(
         self,
@@ -180,6 +193,7 @@ class Retention:
         self._map = None if view is None else MapFollower(view)
         self._view_retention_us = view_retention_us
         self._slots_lsn = slots_lsn
+        self.give_up_slots: Callable[[int], None] = lambda _: None
         self._held_by = ""
         self._base_lock = asyncio.Lock()
         self._lent_until = 0.0
@@ -224,35 +238,92 @@ class Retention:
         """Check whether the base snapshot includes the tables, or only the system keys."""
         return self._view is not None and self._view.bounds == ALL_KEYS
 
+    @property
+    def fill(self) -> float:
+        """Return the journal's size as a share of what the disk allows."""
+        size_bytes = self._log.file_bytes
+        return 0.0 if self.disk is None else size_bytes / self.disk.history_bytes_max(size_bytes, DISK_SHARE)
+
     async def run(self) -> None:
         """Remove old events periodically until canceled. Return immediately if there are no limits."""
-        while self._limits != Limits():
+        while self._limits != Limits() or self.disk is not None:
             await asyncio.sleep(CHECK_SECONDS)
-            beginning, self._held_by = self._choose()
-            if beginning is None:
-                if self._held_by == RECENT and self._log.commit_ts < self.now_us() - self._keeper.kept_us:
-                    await self._replica.commit_nothing()  # on a full disk, no other commit moves the journal's time
-                await self._cut_overdue()
-                continue
-            async with self._base_lock:
-                if await self._prepare(beginning):
-                    await self._keeper.remove_events(beginning)
-                    logger.info("the journal now begins at position %d", beginning.position + 1)
-                    continue
+            try:
+                await self._enforce_limits()
+                if self.fill > 1:
+                    await self._free_disk()
+            except OSError as error:
+                self._held_by = f"a file that could not be written: {error}"
+
+    async def _enforce_limits(self) -> None:
+        beginning, self._held_by = self._choose()
+        if beginning is None:
+            if self._held_by == RECENT and self._log.commit_ts < self.now_us() - self._keeper.kept_us:
+                await self._replica.commit_nothing()  # on a full disk, no other commit moves the journal's time
+            await self._cut_overdue()
+        elif not await self._remove(beginning):
             await asyncio.sleep(RETRY_SECONDS)
+
+    async def _remove(self, beginning: RetentionPoint) -> bool:
+        """Remove whole segments. Return False if the base snapshot could not be updated."""
+        async with self._base_lock:
+            if not await self._prepare(beginning):
+                return False
+            if beginning.commit_ts <= self._keeper.removable_through:  # a catch-up makes the member forget the floor
+                await self._keeper.remove_events(beginning)
+                logger.info("the journal now begins at position %d", beginning.position + 1)
+            return True
+
+    async def _free_disk(self) -> None:
+        """Remove the oldest events, as far as their holders allow, until the journal fits the disk."""
+        log, fill = self._log, self.fill
+        if not await self._is_written():
+            return
+        wanted_lsn = log.written_lsn - round((log.written_lsn - log.first_lsn) / fill)
+        latest_us = self.now_us() - min(WINDOW_US_MIN, self._keeper.kept_us)
+        points = [point for point in log.segment_ends(wanted_lsn) if point.commit_ts <= latest_us]
+        if not points:
+            return
+        wanted = points[-1]
+        if self._keeper.removable_through < wanted.commit_ts:
+            await self._replica.commit_floor(wanted.commit_ts)
+        if fill > SLOTS_FILL_MAX and any(hold.who == SLOT and hold.forbids(points[0]) for hold in self._holds()):
+            self.give_up_slots(points[0].commit_ts + 1)
+        await self._record_storage_progress(wanted)
+        await self._is_written()
+        self._held_by = self._holder(wanted)
+        if point := next((each for each in reversed(points) if not self._holder(each)), None):
+            logger.warning("disk space is short: removing the events up to position %d", point.position)
+            if point not in log.beginnings():
+                self._held_by = await self._cut(point.commit_ts + 1) or self._held_by
+            elif not await self._remove(point):
+                await asyncio.sleep(RETRY_SECONDS)
+
+    async def _is_written(self) -> bool:
+        """Wait briefly until no large event is queued, which a read would write out in one step."""
+        for _ in range(100):
+            if self._log.large_behind:
+                await asyncio.sleep(PAUSE_SECONDS_MAX)
+        return not self._log.large_behind
+
+    async def _record_storage_progress(self, point: RetentionPoint) -> None:
+        """Commit enough events for the placer to record that the storage nodes have passed a point."""
+        if any(hold.position for hold in self._storage_holds()):
+            for _ in range(point.position + DURABLE_EVENTS_MIN - self._replica.frontier.position):
+                await self._replica.commit_nothing()
+
+    def _holder(self, point: RetentionPoint) -> str:
+        return next((hold.who for hold in self._holds() if hold.forbids(point)), "")
 
     async def _cut_overdue(self) -> None:
         """Enforce the age limit on events whose segment fills too slowly."""
         age_us = max(self._limits.age_us, self._keeper.kept_us)
         before_us = self.now_us() - age_us
-        try:
-            if self._limits.age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
-                self._held_by = await self._cut(before_us)
-                if not self._held_by:
-                    await self._seal_raft_log()
-            await self._compact_sealed()
-        except OSError as error:
-            self._held_by = f"a file that could not be written: {error}"
+        if self._limits.age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
+            self._held_by = await self._cut(before_us)
+            if not self._held_by:
+                await self._seal_raft_log()
+        await self._compact_sealed()
 
     def _has_before(self, commit_ts: float) -> bool:
         """Check whether the log may have an event from before a timestamp (µs)."""
@@ -274,18 +345,14 @@ class Retention:
             point = cut.point
             if self._keeper.removable_through < point.commit_ts < self.now_us() - self._keeper.kept_us:
                 await replica.commit_nothing()
-            if any(hold.position for hold in self._storage_holds()):
-                for _ in range(point.position + DURABLE_EVENTS_MIN - replica.frontier.position):
-                    await replica.commit_nothing()  # or the storage nodes' progress is not recorded
-            if holder := next((hold.who for hold in self._holds() if hold.forbids(point)), ""):
+            await self._record_storage_progress(point)
+            if holder := self._holder(point):
                 return holder
-            if self._view is not None and self.recovery is None and not self._path.exists():
-                needed_bytes = self._view.files.rocksdb_property("rocksdb.live-sst-files-size")
-                if shutil.disk_usage(self._path.parent).free < needed_bytes:
-                    return "free disk space for the base snapshot, which is as large as the tables"
             if not await self._prepare(point):
                 self._retry_at = time.monotonic() + RETRY_SECONDS
                 return self._held_by
+            if point.commit_ts > self._keeper.removable_through:  # a catch-up has made the member forget the floor
+                return RECENT
             await self._keeper.cut_events(cut)
         logger.info("the journal now begins at position %d", point.position + 1)
         return ""
@@ -398,7 +465,7 @@ class Retention:
         needs += self._storage_holds()
         lsn = self._slots_lsn()
         if lsn is not None:
-            needs.append(RetentionHold("a replication slot", lsn=lsn))
+            needs.append(RetentionHold(SLOT, lsn=lsn))
         if time.monotonic() < self._lent_until:
             needs.append(RetentionHold("a member that is catching up from the base snapshot", lsn=log.first_lsn))
         return needs
@@ -413,7 +480,7 @@ class Retention:
         try:
             horizon = 0
             if self._view_retention_us:
-                horizon = min(beginning.commit_ts + 1, self.now_us() - self._view_retention_us)
+                horizon = min(beginning.commit_ts + 1, max(self.now_us() - self._view_retention_us, view.horizon))
             if base.frontier.position < self._log.first_position - 1:
                 raise CorruptData(
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "

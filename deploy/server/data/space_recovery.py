@@ -51,7 +51,7 @@ class SpaceRecovery:
 
     @property
     def _has_room_for_copy(self) -> bool:
-        return self._disk.room_bytes > 2 * self._table_bytes + self._disk.reserve_bytes
+        return self._disk.has_room_for(2 * self._table_bytes, reserves=1)
 
     @property
     def _can_flush(self) -> bool:
@@ -76,7 +76,7 @@ class SpaceRecovery:
         growth_bytes = min(_EXPANSION * event_bytes, 2 * self._table_bytes)  # a compaction needs room for its output
         if not self._base.exists():
             growth_bytes = max(growth_bytes, self._table_bytes)
-        if self._disk.room_bytes - growth_bytes < self._disk.reserve_bytes // 2:
+        if not self._disk.has_room_for(growth_bytes):
             await self._share()
         return position <= self._shared_position
 
@@ -132,7 +132,7 @@ class SpaceRecovery:
                 elif (self._is_shared or disk.is_tight) and self._can_flush:
                     # A shared base snapshot holds on to the files that the storage view has replaced.
                     own_bytes = sum(each.st_size for each in _files(self._base) if each.st_nlink == 1)
-                    if own_bytes > disk.reserve_bytes // 8:
+                    if own_bytes > min(disk.reserve_bytes, disk.share_reserve_bytes or disk.reserve_bytes) // 8:
                         async with lock():
                             await self._share()
             except CorruptData:

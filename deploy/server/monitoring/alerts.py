@@ -181,6 +181,13 @@ ALERTS = (
         "A backup of {{ $labels.instance }} is overdue. Check `boreal status`, or that `boreal data backup` runs.",
     ),
     Alert(
+        "BorealHistoryShortens",
+        "boreal_history_ratio > 0.7",
+        "5m",
+        "warning",
+        "{{ $labels.instance }} will give up history for lack of disk space. Run `boreal status` for the details.",
+    ),
+    Alert(
         "BorealJournalHeld",
         "boreal_journal_held == 1",
         "1h",

@@ -28,10 +28,11 @@ REFUSED_PER_MINUTE_MAX = 60
 DISK_FULL_SECONDS_MIN = 6 * 3600
 DISK_TREND_SECONDS_MIN = 1800
 """A shorter trend may be only one bulk load."""
+HISTORY_PERCENT_MAX = 70
 DAY_SECONDS = 86_400
 DISK_SPACE = "disk space"
 UNLIMITED_JOURNAL = (
-    "The disk is more than half full, and the journal keeps every transaction forever. Set journal_retention_hours or "
+    "The disk is more than half full, and the journal keeps every transaction forever. Set retention_hours or "
     "journal_bytes_max."
 )
 _FREE_SPACE = "Free space as described in docs/guides/disk-space.md."
@@ -117,6 +118,18 @@ def _of_space(status: NodeStatus) -> Iterator[str]:
             yield f"The disk of {member.name} is full. {_FREE_SPACE}"
     if status.journal_fills_disk:
         yield UNLIMITED_JOURNAL
+    if status.journal_percent > HISTORY_PERCENT_MAX:
+        yield (
+            f"The journal has {status.journal_percent}% of the size that the disk allows, and begins at "
+            f"{status.journal_begins_at}. Above 100% the oldest events are given up. Add disk "
+            "space, or lower journal_retention_hours."
+        )
+    if status.versions_percent > HISTORY_PERCENT_MAX:
+        yield (
+            f"Old row versions and dropped tables have {status.versions_percent}% of the size that the disk allows. "
+            "Above 100% the oldest are given up, with the slots that need them. Add disk space, or lower "
+            "retention_hours."
+        )
 
 
 def storage_problems(storage: Overview) -> Iterator[str]:

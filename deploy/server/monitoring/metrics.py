@@ -503,6 +503,13 @@ METRICS: tuple[Metric, ...] = (
         _kept(lambda kept: kept.byte_count),
     ),
     gauge(
+        "boreal_history_ratio",
+        "Size of the journal or of the old row versions, compared with what the disk allows. Above 1, the oldest are "
+        "given up.",
+        lambda node: max(node.journal.versions.fill, node.retention.fill if node.retention is not None else 0),
+        combine=max,
+    ),
+    gauge(
         "boreal_journal_held",
         "1 if events beyond the retention limits cannot be removed yet. `boreal status` shows the reason.",
         _kept(lambda kept: bool(kept.held_by)),

@@ -35,6 +35,9 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         journal_bytes: Total size of the retained events.
         journal_held_by: What prevents removing events that are beyond the retention limits.
         journal_fills_disk: Whether the journal is kept forever, on a disk that is half full.
+        versions_begin_at: The time before which old row versions have been removed, or "".
+        journal_percent, versions_percent: The size of the journal, and of the old row versions and dropped tables,
+            compared with what the disk allows. The oldest are given up above 100.
         writes_refused: Whether the cluster refuses writes for lack of disk space.
         waiting_for: What the node is waiting for before it can be ready.
         disk_ms: Recent fsync latency of the Raft log.
@@ -75,6 +78,9 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     journal_bytes: int = 0
     journal_held_by: str = ""
     journal_fills_disk: bool = False
+    versions_begin_at: str = ""
+    journal_percent: int = 0
+    versions_percent: int = 0
     writes_refused: bool = False
     waiting_for: str = ""
     disk_ms: float = 0.0
@@ -148,6 +154,7 @@ _LABELS = {
     "replica_bytes": "size of replicas",
     "journal_begins": "oldest event position",
     "journal_begins_at": "oldest event time",
+    "versions_begin_at": "oldest AS OF time",
     "disk_ms": "fsync latency ms",
     "disk_room_bytes": "disk space until full",
     "disk_full_in_seconds": "disk seconds until full",
@@ -170,6 +177,8 @@ _NOT_LISTED = (
     "member_cluster",
     "stateless_gateways",
     "journal_fills_disk",
+    "journal_percent",
+    "versions_percent",
     "writes_refused",
     "disk_trend_seconds",
 )

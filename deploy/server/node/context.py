@@ -67,7 +67,7 @@ class NodeContext:
     def disk(self) -> DiskSpace:
         """Return the space on the file system of the data directory, which must exist. Only members have a reserve."""
         reserve_bytes = self.config.retention.disk_reserve_bytes if self.config.node.is_member else 0
-        return DiskSpace(self.directory, None if reserve_bytes < 0 else reserve_bytes)
+        return DiskSpace(self.directory, None if reserve_bytes < 0 else reserve_bytes, is_shared=bool(self.hosted_as))
 
     def open_endpoint(self) -> Endpoint:
         """Create this node's end of its channels, and have it closed with the node."""

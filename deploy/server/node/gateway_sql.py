@@ -83,6 +83,7 @@ class GatewaySql(SqlPart):
     def __init__(self, part: GatewayClient, limits: WireLimits, *, has_tls: bool) -> None:
         config, client, view, lease = part.config, part.client, part.view, part.lease
         self._part = part
+        part.remote.disk_room.pacing_bytes = lambda: client.status.pacing_bytes
         clock, roster = client.environment.clock, partial(gateways_in, view, config.node.region)
         distant = partial(gateways_outside, view, config.node.region)
         reads, local_gateway = RemoteReads(client), part.context.local_gateway

@@ -6,8 +6,10 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from deploy.server.data.version_limit import VersionLimit
 from deploy.server.node.context import NodeContext
 from deploy.server.node.local_gateway_messages import process_name
 from deploy.server.node.readiness import Readiness
@@ -99,6 +101,16 @@ class JournalPart(ABC):
     def report_damage(self, view: StorageView, error: NodeFatal) -> None:
         """Replace a damaged view if the node can do so while it runs. Otherwise raise the error."""
         raise error
+
+    @cached_property
+    def versions(self) -> VersionLimit:
+        """Return the disk's limit on old row versions."""
+        return VersionLimit(self.context.disk)
+
+    def limit_versions(self, views: Callable[[], Sequence[StorageView]], now_us: Callable[[], int]) -> None:
+        """Start enforcing `versions`, unless history is kept forever."""
+        if self.context.retention_us:
+            self.context.spawn(self.versions.run(views, now_us, self.report_damage))
 
     def maintain_view(self, view: StorageView) -> None:
         """Start archiving and collecting the view's old row versions."""

@@ -36,12 +36,14 @@ from journal.configuration import Peer
 from journal.event import Proposal, Verdict, Write
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
+from storage.disk_room import DiskRoom
 from storage.ranges.range_map import RangeMap
 from storage.ranges.read_requests import OVERVIEW
 from storage.ranges.reports import Overview
 from storage.view import WRITE_BUFFER_BYTES, StorageView
 
 if TYPE_CHECKING:
+    from frontend.services.committer import Committer
     from journal.channel import Endpoint
 
 logger = logging.getLogger(__name__)
@@ -58,6 +60,7 @@ class Member(JournalPart):
     Attributes:
         reads: Confirms strong reads. None on a witness and on a single node.
         slot_retention: What replication slots need. None on a witness. The SQL part sets it, if there is one.
+        committer: That of the SQL part, if there is one.
     """
 
     replica: Replica
@@ -65,6 +68,7 @@ class Member(JournalPart):
     gateway_services: GatewayServices | None = None
     reads: ReplicaReads | None = None
     slot_retention: SlotRetention | None = None
+    committer: Committer | None = None
 
     async def start(self) -> str:
         """Open the view and the replica, and replay the events that the view lacks."""
@@ -106,10 +110,11 @@ class Member(JournalPart):
             self.view = following.view
         view_current = time.perf_counter()
         self.retention = self._retention()
+        if context.retention_us:
+            self.retention.disk, self.retention.give_up_slots = context.disk, self._give_up_slots
         if self.view is not None:
             replica.feeds.server.base = self.retention
-            if not context.hosted_as:  # `boreal serve` restores earlier times from the base snapshot
-                self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
+            self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
         context.disk.unwritten_bytes = partial(self._view_property, "rocksdb.cur-size-all-mem-tables")
         if not context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
             running = ("rocksdb.num-running-flushes", "rocksdb.num-running-compactions")
@@ -167,8 +172,9 @@ class Member(JournalPart):
 
     def run(self) -> None:
         """Start removing old events and row versions, and placing ranges."""
-        if self.view is not None:
-            self.maintain_view(self.view)
+        if (view := self.view) is not None:
+            self.maintain_view(view)
+            self.limit_versions(lambda: [view], self.retention.now_us)
         if self.endpoint is not None and self.slot_retention is not None:
             self.slot_retention.serve(self.endpoint)
         if self.placer is not None:
@@ -189,7 +195,7 @@ class Member(JournalPart):
     def journal_fills_disk(self) -> bool:
         """Check whether the journal is kept forever, on a disk that is half full."""
         config, disk = self.config, self.context.disk
-        is_unlimited = not (config.retention.journal_retention_hours or config.retention.journal_bytes_max)
+        is_unlimited = not (config.retention.retention_hours or config.retention.journal_bytes_max)
         return is_unlimited and fills_disk(self._event_bytes, disk.free_bytes, disk.total_bytes)
 
     async def _hasten_elections(self) -> None:
@@ -199,10 +205,16 @@ class Member(JournalPart):
             self.replica.driver.wake()
 
     async def _check_space(self) -> None:
-        has_warned = False
+        has_warned, disk, space = False, self.context.disk, self.replica.space
+        room = DiskRoom(self.context.environment.clock.monotonic)
+        room.pacing_bytes = lambda: space.pacing_bytes
         while True:
             await asyncio.sleep(SPACE_CHECK_SECONDS)
             self.replica.check_space()
+            is_limited = self.context.retention_us and self._event_bytes > disk.history_bytes_min
+            space.pace(disk.usable_bytes, self.replica.events.file_bytes if is_limited else 0)
+            if self.committer is not None:
+                self.committer.room = room if space.pacing_bytes else None
             if not has_warned and (has_warned := self.journal_fills_disk):
                 logger.warning("%s", UNLIMITED_JOURNAL)
 
@@ -230,8 +242,14 @@ class Member(JournalPart):
         if slots is None or not retention_us:
             return 0
         slots.invalidate_lagging(now_us)
-        needed = slots.needed()
-        return now_us - retention_us if needed is None else min(now_us - retention_us, needed.commit_ts)
+        if forced_us := self.versions.forced_us:
+            self._give_up_slots(forced_us)
+        needed, expired_us = slots.needed(), max(now_us - retention_us, forced_us)
+        return expired_us if needed is None else min(expired_us, needed.commit_ts)
+
+    def _give_up_slots(self, before_us: int) -> None:
+        if self.slot_retention is not None:
+            self.slot_retention.invalidate_needing(before_us, f"removed to free disk space on {self.name}")
 
     async def needed_us(self) -> int:
         """Return the commit timestamp (µs) from which replication slots need old row versions."""
@@ -287,6 +305,7 @@ class Member(JournalPart):
         status.journal_begins, status.journal_begins_at = kept.position, utc_text(kept.commit_ts)
         status.journal_bytes, status.journal_held_by = kept.byte_count, kept.held_by
         status.journal_fills_disk, status.writes_refused = self.journal_fills_disk, replica.space.refuses_writes
+        status.journal_percent = round(100 * self.retention.fill)
         status.disk_ms = round(replica.driver.disk_seconds * 1000, 1)
         if readiness is None:
             return

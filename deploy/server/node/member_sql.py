@@ -60,6 +60,7 @@ class MemberSql(SqlPart):
             self.cancel_elsewhere = replica.broadcast_note
         replica.on_note = self.registry.forwarded
         member.slot_retention = self.services.slot_retention
+        member.committer = self.services.committer
 
     def _roster(self) -> dict[str, Peer]:
         if self._for_gateways is None:

@@ -530,7 +530,7 @@ class Node:
         """Return the status of this node, without the ranges."""
 
         config, node, services = self.config, self.config.node, self.services
-        backup = read_record(self._context.directory)
+        backup, views = read_record(self._context.directory), self.journal.range_views or [self.view]
         status = NodeStatus(
             ready=self.is_ready,
             draining=self._draining,
@@ -549,6 +549,8 @@ class Node:
             resident_bytes=resident_bytes(),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
             kms_key=kms_key_in_use(config),
+            versions_begin_at=utc_text(max([view.horizon for view in views if view is not None], default=0)),
+            versions_percent=round(100 * self.journal.versions.fill),
         )
         disk = self.disk
         status.disk_room_bytes, status.disk_reserve_bytes = max(disk.measure(), 0), disk.reserve_bytes

@@ -69,7 +69,9 @@ class StoragePart(Client):
         return f"{count} of its replicas to catch up" if count else ""
 
     def run(self) -> None:
-        """Do nothing more, because the storage node runs its own background work."""
+        """Start limiting old row versions. The storage node runs its other background work itself."""
+        self.storage.forced_us = lambda: self.versions.forced_us
+        self.limit_versions(lambda: self.storage.views, self.client.now_us)
 
     @property
     def range_views(self) -> Sequence[StorageView]:
