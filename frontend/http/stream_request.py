@@ -200,7 +200,7 @@ def find_begin(tail: JournalTailer, wanted: StreamRequest, now_us: int, *, is_cu
             position = int(text) + 1
         else:
             position = position_after(log, _unix_us(text, now_us))
-        if text != "now" and position < oldest_position(tail):
+        if text != "now" and position < oldest_position(tail) and not _is_archived(tail, position):
             raise not_retained(tail)
         before = _commit_before(tail, position)
     except IndexError:
@@ -215,6 +215,11 @@ def find_begin(tail: JournalTailer, wanted: StreamRequest, now_us: int, *, is_cu
     if cursor is None or cursor.lsn < before.lsn or (wanted.snapshot and not cursor.table):
         cursor = Cursor(before.lsn)
     return StreamStart(position, cursor, before)
+
+
+def _is_archived(tail: JournalTailer, position: int) -> bool:
+    """Check whether a removed event can still be streamed. Raises IndexError if no archive has it."""
+    return position < tail.log.first_position and place_of(tail.log, position).commit_ts > tail.view.horizon
 
 
 def _ahead(what: str, newest: str, is_current: bool) -> HttpError:
@@ -252,6 +257,8 @@ def _commit_before(tail: JournalTailer, position: int) -> CommitPoint:
     lsn = lsn_of(log, position) - 1
     if position - 1 == frontier.position:
         return CommitPoint(position - 1, frontier.commit_ts, lsn)
+    if position == 1:
+        return CommitPoint(0, 0, lsn)
     if position == log.first_position:
         return CommitPoint(position - 1, log.retained_after, lsn)
     return CommitPoint(position - 1, place_of(log, position - 1).commit_ts, lsn)

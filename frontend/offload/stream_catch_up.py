@@ -77,6 +77,8 @@ async def send_backlog(
     log = tail.log
     if follower.is_at_end or not workers.enabled or log.large_behind or follower.is_inside_large:
         return None
+    if follower.position < log.first_position:  # only the node can read the archive
+        return None
     end_lsn = log.written_lsn if log.is_remote else log.lsn  # `lsn` writes queued events, which a worker must not do
     if end_lsn - lsn < BACKLOG_BYTES_MIN or not workers.has_room(BackgroundJob.login_role_oid):
         return None

@@ -148,6 +148,9 @@ class SlotRetention:
 
     def _first_of(self, slot: Slot) -> OldestNeededEvent | None:
         lsn = max(slot.confirmed_lsn, self._log.first_lsn)
+        if slot.confirmed_lsn < lsn - 1 and self._log.retained_after:
+            # Its events are only in the archive or on other members, so it may need any row version.
+            return self._found.get(slot.confirmed_lsn) or OldestNeededEvent(lsn, 1)
         needed = self._found.get(lsn)
         if needed is None:
             place = self._log.find("lsn", lsn)

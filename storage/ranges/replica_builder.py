@@ -5,7 +5,7 @@
 | split                | hard links to a view of this node                                 |
 | merge                | hard links to the views of this node that it covers (`joining`)   |
 | move, repair         | another storage node, or else a full member (`transfer`)          |
-| no node has a copy   | nowhere: an empty view will do if the journal begins at position 1 |
+| no node has a copy   | the archive; or nowhere, if the journal begins at position 1      |
 
 The result is at some earlier position, from which the storage node catches it up. The source keeps serving throughout
 and is never changed, so a build can be abandoned at any point.
@@ -19,14 +19,17 @@ import shutil
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Protocol
 
 from rocksdict import ReadOptions
 
 from journal.configuration import Peer
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import BorealError, CorruptData, NodeFatal
+from journal.log.event_log import EventLog, LookupKey
 from journal.remote.client import JournalClient
 from storage import steps
 from storage.base_snapshot import link_now
+from storage.comparison import batches
 from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.encoding.versions import SENTINEL, damage
 from storage.erasure import flush_if_open
@@ -43,7 +46,33 @@ BEHIND_PAUSE_SECONDS = 0.05
 logger = logging.getLogger(__name__)
 
 
-async def obtain_files(client: JournalClient, range_map: RangeMap, bounds: Bounds, path: Path, skipped: int) -> str:
+class RangeArchive(Protocol):
+    """The cluster's archive. Its methods raise BorealError or OSError."""
+
+    async def fetch_range(self, bounds: Bounds, path: Path) -> None:
+        """Make `path` a closed view of these keys with all archived events."""
+
+    async def fetch_events(self, key: LookupKey, value: int) -> EventLog | None:
+        """Return a log that has a given event and possibly some around it, or None if the archive lacks the event."""
+
+
+async def replay_archived(client: JournalClient, archive: RangeArchive, view: StorageView) -> None:
+    """Apply some archived events to a view that lags, if any continue its history. Raises NodeFatal."""
+    position, commit_ts, _ = view.frontier
+    try:
+        log = await archive.fetch_events("position", position + 1)
+    except (BorealError, OSError) as error:
+        logger.warning("could not read old events from the archive: %s", error)
+        return
+    if log is not None:
+        found_ts = log.retained_after if position < log.first_position else log.find("position", position).commit_ts
+        if found_ts == commit_ts:
+            await _run(client, view, map(view.apply, batches(log.read(position + 1))))
+
+
+async def obtain_files(
+    client: JournalClient, archive: RangeArchive | None, range_map: RangeMap, bounds: Bounds, path: Path, skipped: int
+) -> str:
     """Copy a view that covers `bounds` to `path`, or leave `path` absent if the range is to be replayed.
 
     Args:
@@ -77,6 +106,12 @@ async def obtain_files(client: JournalClient, range_map: RangeMap, bounds: Bound
             channel.close()
     if is_busy:
         raise RangeUnavailable("; ".join(reasons))
+    if archive is not None:
+        try:
+            await archive.fetch_range(bounds, path)
+            return "the archive"
+        except (BorealError, OSError) as error:
+            reasons.append(str(error))
     if not client.has_all_events:
         raise RangeUnavailable("; ".join([*reasons, "no reachable member has the journal's first events"]))
     return "the journal"

@@ -8,8 +8,8 @@ A view's bounds never change. A split builds two new views from hard links (`sto
 old one keeps serving, and a merge builds one from two. Splits, merges, moves and repairs are therefore one procedure,
 and none has a state to recover after a crash.
 
-A view that is damaged, or whose next events no member has, is replaced like a missing one, and the node's other ranges
-do not notice. It stays on disk until its replacement is current.
+A view that is damaged, or whose next events neither a member nor the archive has, is replaced like a missing one, and
+the node's other ranges do not notice. It stays on disk until its replacement is current.
 
 The map alone never justifies a deletion: it calls a replica serving for some time after its node has died, and forever
 if it was the last. The node therefore asks the others (`SERVED`). They answer only for ranges that their own map gives
@@ -58,7 +58,14 @@ from storage.ranges.range_map import (
     StorageNodeRecord,
 )
 from storage.ranges.read_requests import REPORT, SERVED
-from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, join_copies, obtain_files, trim_copy
+from storage.ranges.replica_builder import (
+    BEHIND_PAUSE_SECONDS,
+    RangeArchive,
+    join_copies,
+    obtain_files,
+    replay_archived,
+    trim_copy,
+)
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room, room_bytes
@@ -131,6 +138,7 @@ class StorageNode:
     Attributes:
         range_map: The map as of the system view's frontier.
         views: The views that may be read, up to their own frontiers. They overlap during a split or a merge.
+        archive: Provides the ranges and events that no other node has. Set it before `start`.
         forced_us: Returns the timestamp (µs) before which old versions are given up for lack of disk space.
         on_progress: Callbacks that run when a frontier has advanced or `views` has changed. They must not raise.
         on_closing: Callbacks that receive a view just before it is closed. They must release its scans.
@@ -172,6 +180,7 @@ class StorageNode:
         self._routes: list[StorageView | None] = [None]  # for the keys below each edge, and above the last
         self.range_map = RangeMap.read(system_view.store, system_view.snapshot)
         self.views: tuple[StorageView, ...] = ()
+        self.archive: RangeArchive | None = None
         self.forced_us: Callable[[], int] = int
         self.on_progress: list[Callable[[], None]] = []
         self.on_closing: list[Callable[[StorageView], None]] = []
@@ -440,10 +449,21 @@ class StorageNode:
             except ConnectionError as error:
                 logger.warning("could not read past events: %s", error)
             except EventsUnavailable as error:
-                if concerned := self._still_open(concerned):
+                if await self._replay_archived(self._still_open(replicas)):
+                    delay_seconds = 0
+                elif concerned := self._still_open(concerned):
                     oldest = min(concerned, key=lambda each: each.view.frontier.position)
                     replicas, delay_seconds = [each for each in replicas if each is not oldest], 0
                     self._on_outdated(oldest, error)
+
+    async def _replay_archived(self, replicas: list[_Replica]) -> bool:
+        """Advance the replica that lags most with events from the archive, and return whether it has advanced."""
+        if self.archive is None or not replicas:
+            return False
+        replica = min(replicas, key=lambda each: each.view.frontier.position)
+        before = replica.view.frontier.position
+        await asyncio.wait([self._spawn_for(replica, replay_archived(self._client, self.archive, replica.view))])
+        return replica.view.frontier.position > before
 
     def _still_open(self, replicas: list[_Replica]) -> list[_Replica]:
         return [each for each in replicas if each.view in self._replicas]
@@ -702,7 +722,7 @@ class StorageNode:
                 await join_copies(client, pieces, path)
                 return f"ranges {' and '.join(str(view.bounds) for view, _ in pieces)}"
         async with self._copies:
-            origin = await obtain_files(client, self.range_map, bounds, path, skipped)
+            origin = await obtain_files(client, self.archive, self.range_map, bounds, path, skipped)
             await trim_copy(client, path, bounds, derived_us, verifies=True)
             return origin
 

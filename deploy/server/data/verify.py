@@ -23,7 +23,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from deploy.server.data.view_consumer import BASE_NAME
+from deploy.server.data.view_consumer import BASE_NAME, FetchBase, archive_of, require_history
 from deploy.server.data_directory import VERIFY_PREFIX, lock
 from frontend.sql.ddl.maintenance.integrity import NAMED_MAX, Integrity, check_integrity
 from journal.errors import CorruptData
@@ -172,8 +172,8 @@ def _integrity_lines(integrity: Integrity) -> Iterator[str]:
         yield 'See "Repairing violations" in docs/guides/troubleshoot.md.'
 
 
-def verify_directory(directory: Path) -> Report:
-    """Verify a stopped member's data directory.
+def verify_directory(directory: Path, fetch_base: FetchBase | None = None) -> Report:
+    """Verify a stopped member's data directory. It needs `fetch_base` if an archive replaces its base snapshot.
 
     Raises:
         CorruptData: The journal itself is damaged. The message names the file and offset.
@@ -184,7 +184,7 @@ def verify_directory(directory: Path) -> Report:
             f"{directory} holds no journal; run `boreal data verify --data DIR` with a node's data directory"
         )
     with lock(directory):
-        return _verify(directory)
+        return _verify(directory, fetch_base)
 
 
 def is_storage_node(directory: Path) -> bool:
@@ -222,7 +222,7 @@ def replica_problems(view: StorageView) -> list[str]:
     ]
 
 
-def _verify(directory: Path) -> Report:
+def _verify(directory: Path, fetch_base: FetchBase | None) -> Report:
     # Nothing is appended here, so do not grow the newest segment: the node may use a smaller segment size than the
     # default.
     log = EventLog(real_environment().disk, str(directory / "journal" / "events"), segment_bytes=0)
@@ -236,7 +236,13 @@ def _verify(directory: Path) -> Report:
     view = StorageView(directory / "view", bounds=NO_KEYS)
     with tempfile.TemporaryDirectory(prefix=VERIFY_PREFIX, dir=directory) as temporary:
         fresh = Path(temporary) / "view"
-        restore(directory / BASE_NAME, fresh)
+        if fetch_base is not None and (address := archive_of(directory)):
+            first, last = log.first_position - 1, min(view.frontier.position, log.position)
+            require_history(
+                log, fetch_base(address, view.bounds, fresh, first, last if last >= first else log.position)
+            )
+        else:
+            restore(directory / BASE_NAME, fresh)
         replayed = StorageView(fresh, bounds=view.bounds)
         for _ in replayed.trim(*view.bounds):  # the member may have been killed while it gave up its tables
             pass
@@ -266,7 +272,7 @@ def _verify(directory: Path) -> Report:
 
 
 def _has_only_journal(directory: Path, log: EventLog) -> bool:
-    if (directory / BASE_NAME).exists():
+    if (directory / BASE_NAME).exists() or archive_of(directory):
         return False
     if not (directory / "view").exists():
         return True

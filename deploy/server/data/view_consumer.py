@@ -29,13 +29,14 @@ from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
+from journal.log.event_log import EventLog
 from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
 from storage.base_snapshot import open_base, restore
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import DamagedView
 from storage.ranges.range_map import RangeMap
-from storage.view import WRITE_BUFFER_BYTES, StorageView
+from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
 
 logger = logging.getLogger(__name__)
 
@@ -43,9 +44,14 @@ WRITE_BEHIND_SECONDS = 0.001  # with one client, the next COMMIT has been sent t
 SUBSCRIBE_SECONDS_MAX = 60.0
 VIEW_NAME = "view"
 BASE_NAME = "base"
+ARCHIVED_NAME = "base.archived"
+"""The file that has the address of the archive whose manifests replace the base snapshot."""
 COLUMNS_NAME = "columns"
 """The directory of `frontend.columnar.files`."""
 _MARK = "view.damaged"
+
+FetchBase = Callable[[str, Bounds, Path, int, int], Frontier]
+"""Creates a storage view from the archive at an address, at a position between two given ones."""
 
 
 class RolesRefused(BorealError):
@@ -61,6 +67,19 @@ class RolesRefused(BorealError):
 def mark_damaged(directory: Path) -> None:
     """Leave a marker file that makes the next start rebuild the storage view."""
     (directory / _MARK).touch()
+
+
+def archive_of(directory: Path) -> str:
+    """Return the address of the archive that replaces a data directory's base snapshot, or ""."""
+    is_replaced = (directory / ARCHIVED_NAME).exists() and not (directory / BASE_NAME).exists()
+    return (directory / ARCHIVED_NAME).read_text() if is_replaced else ""
+
+
+def require_history(log: EventLog, fetched: Frontier) -> None:
+    """Raise BorealError unless the last event of a storage view from the archive is this journal's."""
+    position, commit_ts, _ = fetched
+    if commit_ts != (log.retained_after if position < log.first_position else log.find("position", position).commit_ts):
+        raise BorealError(f"the archive has another event at position {position}, so it belongs to another database")
 
 
 def install_received_base(disk: Disk, directory: Path, *, has_tables: bool = True) -> None:
@@ -223,7 +242,7 @@ class ViewConsumer:
                 raise
             logger.warning("%s; the next start replays the unwritten events from the journal", error)
 
-    async def follow(self, replica: Replica, *, is_member: bool) -> int:
+    async def follow(self, replica: Replica, *, is_member: bool, fetch_base: FetchBase | None = None) -> int:
         """Replay missing events into the storage view, subscribe it to new ones, and return the number replayed.
 
         After a crash the storage view may be ahead of the event log, because it flushes on its own schedule and the log
@@ -233,6 +252,7 @@ class ViewConsumer:
 
         Raises:
             CorruptData: Some events are in neither the base snapshot nor the journal.
+            BorealError: The archive replaces the base snapshot, and is needed but cannot be read.
             RolesRefused: The member has given up its tables, and cannot rebuild them.
         """
         if not self.view.bounds.covers(self._bounds):
@@ -243,7 +263,10 @@ class ViewConsumer:
             await _subscribe(replica, ViewAheadOfLog(self.view), log_position)
             return 0
         if not replica.events.first_position - 1 <= position <= log_position:
-            self._renew(replica.events.first_position, log_position)
+            if fetch_base is not None and archive_of(self._directory):
+                await self._fetch(fetch_base, replica.events)
+            else:
+                self._renew(replica.events.first_position, log_position)
         before = self.view.frontier.position
         await _subscribe(replica, self.view, before)
         return self.view.frontier.position - before
@@ -264,6 +287,19 @@ class ViewConsumer:
         if not is_whole:
             shutil.rmtree(base, ignore_errors=True)
         self._restore(ALL_KEYS)
+
+    async def _fetch(self, fetch_base: FetchBase, log: EventLog) -> None:
+        """Replace the storage view with one from the archive, to which the log's events can be applied."""
+        logger.warning("rebuilding the storage view from the archive")
+        self._restore(self._bounds)  # the disk may not have room for both
+        address, path = archive_of(self._directory), self._directory / f"{VIEW_NAME}.new"
+        first, last = log.first_position - 1, log.position
+        require_history(log, await asyncio.to_thread(fetch_base, address, self._bounds, path, first, last))
+        self.view.close()
+        shutil.rmtree(self.view.path)
+        path.rename(self.view.path)
+        fsync_directory(self._directory)
+        self.view = self._open(self._bounds)
 
     def _renew(self, first: int, last: int) -> None:
         """Rebuild the storage view from the base snapshot, so that events `first` to `last` can be applied to it."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.client import Client, write_behind
-from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter
+from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter, with_archive
 from deploy.server.node.local_gateway_messages import SharedMemory
 from deploy.server.node.local_gateway_tables import one_range
 from deploy.server.node.sql_part import SqlPart
@@ -98,7 +98,7 @@ class GatewaySql(SqlPart):
             several_ids=lease.ids.several,
             node_id=lease.number,
             reads=reads,
-            stream=JournalTailer(part.log, view),
+            stream=JournalTailer(with_archive(part.log, view, config), view),
             region=Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us, distant),
             hurry=partial(client.barrier, lambda _: None),
             is_multi_region=client.is_multi_region,

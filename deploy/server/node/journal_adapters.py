@@ -15,6 +15,8 @@ from journal.runtime.replica import Replica
 
 if TYPE_CHECKING:
     from journal.remote.client import JournalClient
+from deploy.server.config import Config
+from storage.view import StorageView
 
 
 class JournalAdapter:
@@ -74,6 +76,15 @@ class JournalAdapter:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             task.get_loop().call_exception_handler({"message": "a request to the journal failed", "exception": error})
+
+
+def with_archive(log: ReadableLog, view: StorageView, config: Config) -> ReadableLog:
+    """Return the log for change streams, which continues into the archive if the node can read one."""
+    if not config.archive.archive or config.archive.archive_encrypt_to:
+        return log
+    from deploy.server.node.archive_reader import ArchivedLog  # other nodes start sooner without it
+
+    return ArchivedLog(log, view, config)
 
 
 class HistoryAdapter:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter
+from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter, with_archive
 from deploy.server.node.member import Member
 from deploy.server.node.sql_part import SqlPart
 from frontend.evaluation.strong_reads import LocalReads
@@ -40,7 +40,7 @@ class MemberSql(SqlPart):
             several_ids=ids.several,
             node_id=config.node.node_id,
             reads=member.reads or LocalReads(),
-            stream=JournalTailer(replica.events, view, replica.applier.mark_active),
+            stream=JournalTailer(with_archive(replica.events, view, config), view, replica.applier.mark_active),
             region=Region(
                 config.node.name, member.endpoint, self._roster, clock.monotonic, clock.wall_us, 0, self._distant_roster
             ),

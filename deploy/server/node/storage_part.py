@@ -40,6 +40,10 @@ class StoragePart(Client):
             StorageLimits(config.limits.cache_bytes, config.ranges.range_bytes_max, context.retention_us),
             self.needed_us,
         )
+        if config.archive.archive and not config.archive.archive_encrypt_to:
+            from deploy.server.node.archive_reader import ArchiveReader  # other nodes start sooner without it
+
+            self.storage.archive = ArchiveReader(config)
         context.closing.push_async_callback(self.storage.stop)
         self.oldest_snapshot = self.storage.oldest_snapshot
         self.reads = ReadServer(self.endpoint, self.storage)

@@ -370,7 +370,9 @@ def verify(
         elif is_storage_node(directory):
             report = verify_storage_node(directory)
         else:
-            report = verify_directory(directory)
+            from deploy.server.backup.rebuild import fetch_base
+
+            report = verify_directory(directory, fetch_base)
     click.echo(json.dumps(report.to_dict()) if as_json else f"directory: {directory}\n{report.to_text()}")
     sys.exit(0 if report.ok else 1)
 

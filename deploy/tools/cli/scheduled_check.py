@@ -11,6 +11,7 @@ import click
 from deploy.server.admin.api import ControlError, borrow_checkpoint, read_control_file
 from deploy.server.backup.create import read_through
 from deploy.server.backup.journal_reader import JournalReader
+from deploy.server.backup.rebuild import fetch_base
 from deploy.server.backup.target import Removed
 from deploy.server.data.verify import verify_directory
 from deploy.server.data.view_consumer import VIEW_NAME
@@ -36,7 +37,7 @@ def check(data: Path, running: bool) -> None:
 
 
 def _check_stopped(data: Path) -> None:
-    report = verify_directory(data)
+    report = verify_directory(data, fetch_base)
     if report.differences:
         raise CorruptData(f"the storage view in {data} differs from the journal")
     if count := report.integrity.counts.total():  # all members have these rows, so no repair would help
