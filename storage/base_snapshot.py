@@ -142,6 +142,15 @@ def remove_unfinished(base: Path) -> None:
         shutil.rmtree(base.with_name(name), ignore_errors=True)
 
 
+def discard(base: Path) -> None:
+    """Delete the base snapshot, so that a crash leaves all of it or nothing."""
+    remove_unfinished(base)
+    if base.exists():
+        base.rename(base.with_name("base.replaced"))
+        fsync_directory(base.parent)
+        remove_unfinished(base)
+
+
 def _replace(base: Path, copy: Path) -> None:
     if base.exists():  # a crash must not leave half of it
         base.rename(base.with_name("base.replaced"))

@@ -210,11 +210,6 @@ def can_wait() -> bool:
     return _block is not None or getattr(getcurrent(), "waiter", None) is not None
 
 
-def can_suspend() -> bool:
-    """Check whether `wait` would let the node's event loop run, which a forked worker does not have."""
-    return _block is None and can_wait() and asyncio._get_running_loop() is not None
-
-
 def require_waiting() -> None:
     """Raise `WouldBlock` unless the caller can wait. Call this before a request whose reply will not be cached."""
     if not can_wait():

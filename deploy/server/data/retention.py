@@ -16,6 +16,10 @@ commits, so this may commit an empty transaction.
 clusters share, the largest journal therefore shrinks first. To meet that limit, the member shortens the conflict window
 (`Replica.commit_floor`), and as a last resort invalidates lagging slots.
 
+**With an archive,** events stay until they have been uploaded and read back. If the nodes can read it, its manifests
+replace the base snapshot, the default age limit is a day, and slots and storage nodes that hold too much of the disk
+are left to fetch their events from it.
+
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.
 """
@@ -28,15 +32,17 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.space_recovery import SpaceRecovery
+from deploy.server.data.view_consumer import ARCHIVED_NAME, archive_of
+from journal.durable_files import replace_file
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
 from journal.log.event_segments import RetentionPoint
 from journal.runtime.replica import Replica
-from storage.base_snapshot import advance, open_base, rebuild
+from storage.base_snapshot import advance, discard, link_files, open_base, rebuild, remove_unfinished
 from storage.encoding.bounds import ALL_KEYS
 from storage.erasure import erase_view, erased_us
 from storage.ranges.range_map import DURABLE_EVENTS_MIN, MapFollower, RangeMap
@@ -55,9 +61,11 @@ OVERDUE_US_MIN = 60_000_000
 SKEW_US_MAX = 60_000_000
 DISK_SHARE = 0.5
 SLOTS_FILL_MAX = 1.5
-"""Slots may hold the journal until it has this multiple of the size that the disk allows."""
+"""Slots, and with an archive also storage nodes, may hold the journal up to this multiple of the disk's limit."""
 WINDOW_US_MIN = 40_000_000
 """The shortest conflict window. Gateways renew snapshots of half this age before they commit."""
+ARCHIVED_AGE_US = 86_400_000_000
+ARCHIVE = "the archive, which does not have them yet"
 SLOT = "a replication slot"
 RECENT = "recent transactions (conflict_window_seconds)"
 BASE_IN_USE = "a backup, `boreal data verify` or another member, which is reading the base snapshot"
@@ -96,6 +104,17 @@ class RetentionHold(NamedTuple):
     def forbids(self, place: RetentionPoint) -> bool:
         """Check whether the log must not start at this point."""
         return place.lsn > self.lsn or place.commit_ts > self.commit_ts or place.position > self.position
+
+
+class Archive(Protocol):
+    """What retention needs of `deploy.server.backup.archiver.Archiver`, which documents the members."""
+
+    @property
+    def held_after(self) -> int | None: ...
+
+    def address_for(self, position: int) -> str: ...
+
+    def hurry(self) -> None: ...
 
 
 class RetainedEvents(NamedTuple):
@@ -174,6 +193,7 @@ class Retention:
 
     recovery: SpaceRecovery | None = None
     disk: DiskSpace | None = None
+    archive: Archive | None = None
 
     def __init__(
         self,
@@ -245,15 +265,40 @@ class Retention:
         return 0.0 if self.disk is None else size_bytes / self.disk.history_bytes_max(size_bytes, DISK_SHARE)
 
     async def run(self) -> None:
-        """Remove old events periodically until canceled. Return immediately if there are no limits."""
-        while self._limits != Limits() or self.disk is not None:
+        """Remove old events periodically until canceled."""
+        while True:
             await asyncio.sleep(CHECK_SECONDS)
             try:
+                await self._tend_base()
                 await self._enforce_limits()
                 if self.fill > 1:
                     await self._free_disk()
             except OSError as error:
                 self._held_by = f"a file that could not be written: {error}"
+
+    def _archive_for(self, position: int) -> str:
+        return "" if self.archive is None else self.archive.address_for(position)
+
+    @property
+    def _age_us(self) -> int:
+        """Return the age limit in force. It is never less than that of row versions, whose events CDC and undo read."""
+        if self._limits.age_us or not self._view_retention_us or not self._archive_for(self._log.first_position - 1):
+            return self._limits.age_us
+        return max(ARCHIVED_AGE_US, self._view_retention_us)
+
+    async def _tend_base(self) -> None:
+        """Delete the base snapshot once the archive replaces it, and create it again if that is no longer used."""
+        log, current = self._log, archive_of(self._path.parent)
+        if self._view is None or log.first_position == 1 or self._base_lock.locked():
+            return
+        start = RetentionPoint(log.first_position - 1, log.retained_after, log.first_lsn)
+        is_abandoned = current and (self.archive is None or self.archive.held_after is None)
+        if (
+            is_abandoned or self._archive_for(start.position) not in ("", current)
+        ) and time.monotonic() > self._retry_at:
+            async with self._base_lock:
+                if not await self._prepare(start):
+                    self._retry_at = time.monotonic() + RETRY_SECONDS
 
     async def _enforce_limits(self) -> None:
         beginning, self._held_by = self._choose()
@@ -287,7 +332,7 @@ class Retention:
         wanted = points[-1]
         if self._keeper.removable_through < wanted.commit_ts:
             await self._replica.commit_floor(wanted.commit_ts)
-        if fill > SLOTS_FILL_MAX and any(hold.who == SLOT and hold.forbids(points[0]) for hold in self._holds()):
+        if fill > SLOTS_FILL_MAX and self._holder(points[0]) == SLOT:
             self.give_up_slots(points[0].commit_ts + 1)
         await self._record_storage_progress(wanted)
         await self._is_written()
@@ -313,13 +358,16 @@ class Retention:
                 await self._replica.commit_nothing()
 
     def _holder(self, point: RetentionPoint) -> str:
-        return next((hold.who for hold in self._holds() if hold.forbids(point)), "")
+        holders = [hold.who for hold in self._holds() if hold.forbids(point)]
+        if self.archive is not None and ARCHIVE in holders:
+            self.archive.hurry()
+        return holders[0] if holders else ""
 
     async def _cut_overdue(self) -> None:
         """Enforce the age limit on events whose segment fills too slowly."""
-        age_us = max(self._limits.age_us, self._keeper.kept_us)
+        age_us = max(self._age_us, self._keeper.kept_us)
         before_us = self.now_us() - age_us
-        if self._limits.age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
+        if self._age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
             self._held_by = await self._cut(before_us)
             if not self._held_by:
                 await self._seal_raft_log()
@@ -420,17 +468,22 @@ class Retention:
     async def lend(self) -> AsyncIterator[str]:
         """Lock the base snapshot and yield its directory, for transfer to another member.
 
-        The base snapshot is the copy of the tables that stands in for the events removed from the journal.
+        The base snapshot is the copy of the tables that stands in for the events removed from the journal. If the
+        archive replaces it, a checkpoint of the storage view is lent instead.
 
         Raises:
             NotReady: The snapshot is already locked or does not exist.
         """
-        if self._base_lock.locked() or not self._path.exists():
+        if self._base_lock.locked() or not (self._path.exists() or archive_of(self._path.parent)):
             raise NotReady("the base snapshot is busy or does not exist")
         async with self._base_lock:
             try:
-                yield str(self._path)
+                path = self._path
+                if self._view is not None and not path.exists():
+                    await link_files(self._view, path := path.with_name("base.links"))
+                yield str(path)
             finally:
+                remove_unfinished(self._path)
                 self._lent_until = time.monotonic() + LENT_SECONDS
 
     async def _prepare(self, beginning: RetentionPoint) -> bool:
@@ -438,8 +491,13 @@ class Retention:
         if self._view is None:
             return True
         try:
+            if address := self._archive_for(beginning.position):
+                await self._rely_on(address, self._view)
+                return True
             if self.recovery and await self.recovery.covers(beginning.position, beginning.lsn - self._log.first_lsn):
                 return True
+            if archive_of(self._path.parent):
+                await rebuild(self._path, self._view)
             try:
                 await self._advance_base(beginning, self._view)
             except CorruptData as error:
@@ -452,9 +510,19 @@ class Retention:
             return False
         return True
 
+    async def _rely_on(self, address: str, view: StorageView) -> None:
+        """Let an archive replace the base snapshot. The flush keeps a restart from needing either."""
+        await view.flush_async()
+        if address != archive_of(self._path.parent):
+            logger.info("the archive %s replaces the base snapshot", address)
+            replace_file(self._path.with_name(ARCHIVED_NAME), address.encode())
+            if self.recovery is not None:
+                self.recovery.forget_base()
+            await asyncio.to_thread(discard, self._path)
+
     def _choose(self) -> tuple[RetentionPoint | None, str]:
-        log = self._log
-        return choose(self._limits, self.now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
+        log, limits = self._log, self._limits._replace(age_us=self._age_us)
+        return choose(limits, self.now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
 
     def _storage_holds(self) -> list[RetentionHold]:
         return [] if self._view is None or self._map is None else storage_holds(self._view, self._map.current())
@@ -462,10 +530,12 @@ class Retention:
     def _holds(self) -> list[RetentionHold]:
         log = self._log
         needs = [RetentionHold(RECENT, commit_ts=self._keeper.removable_through)]
-        needs += self._storage_holds()
-        lsn = self._slots_lsn()
-        if lsn is not None:
-            needs.append(RetentionHold(SLOT, lsn=lsn))
+        if self.archive is not None and (position := self.archive.held_after) is not None:
+            needs.append(RetentionHold(ARCHIVE, position=position))
+        if not (self._archive_for(log.first_position - 1) and self.fill > SLOTS_FILL_MAX):
+            needs += self._storage_holds()
+            if (lsn := self._slots_lsn()) is not None:
+                needs.append(RetentionHold(SLOT, lsn=lsn))
         if time.monotonic() < self._lent_until:
             needs.append(RetentionHold("a member that is catching up from the base snapshot", lsn=log.first_lsn))
         return needs

@@ -80,6 +80,10 @@ class SpaceRecovery:
             await self._share()
         return position <= self._shared_position
 
+    def forget_base(self) -> None:
+        """Note that the base snapshot has been deleted."""
+        self._is_shared, self._shared_position = False, 0
+
     async def renew_shared(self) -> bool:
         """Share the base snapshot anew if it is shared, or if the disk is tight.
 

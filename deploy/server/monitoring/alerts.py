@@ -181,6 +181,13 @@ ALERTS = (
         "A backup of {{ $labels.instance }} is overdue. Check `boreal status`, or that `boreal data backup` runs.",
     ),
     Alert(
+        "BorealArchiveBehind",
+        "boreal_archive_lag_seconds > 300 or boreal_archive_failing == 1",
+        "5m",
+        "warning",
+        "The archive of {{ $labels.instance }} is slow, full or unreachable. Run `boreal status` for the reason.",
+    ),
+    Alert(
         "BorealHistoryShortens",
         "boreal_history_ratio > 0.7",
         "5m",

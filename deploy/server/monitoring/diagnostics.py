@@ -29,6 +29,7 @@ DISK_FULL_SECONDS_MIN = 6 * 3600
 DISK_TREND_SECONDS_MIN = 1800
 """A shorter trend may be only one bulk load."""
 HISTORY_PERCENT_MAX = 70
+ARCHIVE_LAG_SECONDS_MAX = 300
 DAY_SECONDS = 86_400
 DISK_SPACE = "disk space"
 UNLIMITED_JOURNAL = (
@@ -70,7 +71,13 @@ def problems_of(
                 "This host's clock differs from the other members' clocks by more than its error bound. Check its time "
                 "synchronization (chronyc tracking)."
             )
-    if backup is not None and backup.is_overdue(time.time()):
+    if status.archive_error or (status.archive_lag_seconds or 0) > ARCHIVE_LAG_SECONDS_MAX:
+        yield (
+            f"The archive is {duration_text(status.archive_lag_seconds or 0)} behind: "
+            f"{status.archive_error or 'uploads are slow, or fail on another member'}. The journal keeps what the "
+            "archive lacks, even if that fills the disk."
+        )
+    elif backup is not None and backup.is_overdue(time.time()):
         yield (
             f"The last backup, to {backup.target}, is {duration_text(time.time() - backup.at)} old. Check that "
             "`boreal data backup` is still running. If backups now run on another node, remove backup.json from the "

@@ -503,6 +503,16 @@ METRICS: tuple[Metric, ...] = (
         _kept(lambda kept: kept.byte_count),
     ),
     gauge(
+        "boreal_archive_lag_seconds",
+        "Age of the oldest commit that the archive is not known to have.",
+        lambda node: None if (archiver := node.journal.context.archiver) is None else archiver.lag_seconds,
+    ),
+    gauge(
+        "boreal_archive_failing",
+        "1 if the latest attempt to update or read the archive has failed. `boreal status` shows the reason.",
+        lambda node: None if (archiver := node.journal.context.archiver) is None else bool(archiver.state.error),
+    ),
+    gauge(
         "boreal_history_ratio",
         "Size of the journal or of the old row versions, compared with what the disk allows. Above 1, the oldest are "
         "given up.",

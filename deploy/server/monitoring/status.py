@@ -48,6 +48,8 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
         backup_at: When this node's backup was last up to date.
+        archive_begins, archive_position, archive_error, archive_progress: See `ArchiveState`.
+        archive_lag_seconds: The age of the oldest commit that the archive is not known to have.
         kms_key: The KMS key that protects the data directory. Empty if it is not encrypted.
         kind: What the roles make the node (`NodeSettings.kind`). Releases without storage nodes leave it empty.
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
@@ -93,6 +95,11 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""
+    archive_begins: int | None = None
+    archive_position: int | None = None
+    archive_lag_seconds: int | None = None
+    archive_error: str = ""
+    archive_progress: str = ""
     kms_key: str = ""
     kind: str = ""
     member: str = ""
@@ -155,6 +162,7 @@ _LABELS = {
     "journal_begins": "oldest event position",
     "journal_begins_at": "oldest event time",
     "versions_begin_at": "oldest AS OF time",
+    "archive_begins": "oldest archived position",
     "disk_ms": "fsync latency ms",
     "disk_room_bytes": "disk space until full",
     "disk_full_in_seconds": "disk seconds until full",
@@ -177,6 +185,7 @@ _NOT_LISTED = (
     "member_cluster",
     "stateless_gateways",
     "journal_fills_disk",
+    "archive_error",
     "journal_percent",
     "versions_percent",
     "writes_refused",

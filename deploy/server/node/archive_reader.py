@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import threading
 import weakref
 from bisect import bisect_right
@@ -137,12 +138,12 @@ def _has(log: EventLog, key: LookupKey, value: int) -> bool:
 class ArchivedLog:
     """A `ReadableLog` in which a change stream also finds removed events, while their row versions are left.
 
-    Its bounds and its lookups by time are those of the local log, and so is everything for a caller that cannot wait.
-    `find` and `records` raise ReadFailed if the archive cannot be read.
+    Its bounds and its lookups by time are those of the local log, and so is everything for a forked worker and for a
+    caller that cannot wait. `find` and `records` raise ReadFailed if the archive cannot be read.
     """
 
     def __init__(self, local: ReadableLog, view: StorageView, config: Config) -> None:
-        vars(self).update(_local=local, _view=view, _reader=ArchiveReader(config))
+        vars(self).update(_local=local, _view=view, _reader=ArchiveReader(config), _pid=os.getpid())
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._local, name)
@@ -179,7 +180,7 @@ class ArchivedLog:
             position, after = log.position + 1, None
 
     def _fetch(self, key: LookupKey, value: int) -> EventLog | None:
-        if not waiting.can_suspend() or self._oldest_us > self._local.retained_after:
+        if os.getpid() != self._pid or not waiting.can_wait() or self._oldest_us > self._local.retained_after:
             return None
         reading = self._reader.fetch_events(key, value, self._oldest_us - 1)
         task, pending = asyncio.ensure_future(asyncio.wait_for(reading, READ_SECONDS_MAX)), waiting.Pending()

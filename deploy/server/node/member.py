@@ -37,10 +37,11 @@ from journal.event import Proposal, Verdict, Write
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.disk_room import DiskRoom
+from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import RangeMap
 from storage.ranges.read_requests import OVERVIEW
 from storage.ranges.reports import Overview
-from storage.view import WRITE_BUFFER_BYTES, StorageView
+from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
 
 if TYPE_CHECKING:
     from frontend.services.committer import Committer
@@ -106,10 +107,11 @@ class Member(JournalPart):
         context.spawn(self._check_space())
         replayed = 0
         if following is not None:
-            replayed = await following.follow(replica, is_member=bool(config.node.members))
+            replayed = await following.follow(replica, is_member=bool(config.node.members), fetch_base=_fetch_base)
             self.view = following.view
         view_current = time.perf_counter()
         self.retention = self._retention()
+        self.retention.archive = context.archiver
         if context.retention_us:
             self.retention.disk, self.retention.give_up_slots = context.disk, self._give_up_slots
         if self.view is not None:
@@ -242,7 +244,7 @@ class Member(JournalPart):
         if slots is None or not retention_us:
             return 0
         slots.invalidate_lagging(now_us)
-        if forced_us := self.versions.forced_us:
+        if (forced_us := self.versions.forced_us) and self.view and self.view.garbage.oldest_us() < forced_us:
             self._give_up_slots(forced_us)
         needed, expired_us = slots.needed(), max(now_us - retention_us, forced_us)
         return expired_us if needed is None else min(expired_us, needed.commit_ts)
@@ -306,6 +308,11 @@ class Member(JournalPart):
         status.journal_bytes, status.journal_held_by = kept.byte_count, kept.held_by
         status.journal_fills_disk, status.writes_refused = self.journal_fills_disk, replica.space.refuses_writes
         status.journal_percent = round(100 * self.retention.fill)
+        if self.context.archiver is not None:
+            state = self.context.archiver.state
+            status.archive_begins, status.archive_position = state.first, state.position
+            status.archive_error, status.archive_progress = state.error, state.progress
+            status.archive_lag_seconds = round(self.context.archiver.lag_seconds)
         status.disk_ms = round(replica.driver.disk_seconds * 1000, 1)
         if readiness is None:
             return
@@ -318,6 +325,12 @@ class Member(JournalPart):
         if names := replica.members.turned_away_by:
             status.waiting_for = f"{', '.join(names)} to accept {status.name} as a member (it may have been removed)"
         status.cluster = replica.report(has_majority=self.has_joined)
+
+
+def _fetch_base(address: str, bounds: Bounds, path: Path, first: int, last: int) -> Frontier:
+    from deploy.server.backup.rebuild import fetch_base  # a node starts sooner without it
+
+    return fetch_base(address, bounds, path, first, last)
 
 
 def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:

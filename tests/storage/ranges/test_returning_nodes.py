@@ -184,7 +184,7 @@ def test_a_range_is_replayed_if_any_member_has_the_whole_journal(tmp_path: Path)
         events.write_behind()
         events.remove_before(events.beginnings()[-1])
         await until(lambda: client.status.first_position > 1)
-        assert await obtain_files(client, RangeMap(), TABLES, tmp_path / "copy", 0) == "the journal"
+        assert await obtain_files(client, None, RangeMap(), TABLES, tmp_path / "copy", 0) == "the journal"
 
     with_ports(work, members=3, event_segment_bytes=16 << 10)
 
