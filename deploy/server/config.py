@@ -330,6 +330,22 @@ class EncryptionSettings(msgspec.Struct, frozen=True):
     kms_grace_seconds: Duration = 3600.0
 
 
+class ArchiveSettings(msgspec.Struct, frozen=True):
+    """The continuous backup. Use the same values on all nodes of a cluster.
+
+    Attributes:
+        archive: Bucket URL or shared directory to which the journal and the tables are uploaded (see
+            docs/guides/backups.md). Empty means no archive.
+        archive_encrypt_to: The age or SSH public keys to which it is encrypted. The nodes then cannot read it, as they
+            can if `kms_key` protects it.
+        archive_keep_days: How far back it stays restorable. 0 keeps everything.
+    """
+
+    archive: str = ""
+    archive_encrypt_to: tuple[str, ...] = ()
+    archive_keep_days: Annotated[float, Meta(ge=0, le=36_500)] = 35.0
+
+
 class RetentionSettings(msgspec.Struct, frozen=True):
     """How much history a node keeps, and how much disk space it leaves free.
 
@@ -498,6 +514,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ports: PortSettings = PortSettings()
     access: AccessSettings = AccessSettings()
     encryption: EncryptionSettings = EncryptionSettings()
+    archive: ArchiveSettings = ArchiveSettings()
     retention: RetentionSettings = RetentionSettings()
     ranges: RangeSettings = RangeSettings()
     limits: LimitSettings = LimitSettings()
@@ -671,6 +688,7 @@ def _from_text(key: str, text: str, source: str) -> object:
         "organizations",
         "fleet_seeds",
         "backup_encrypt_to",
+        "archive_encrypt_to",
     ):
         return parts
     if key != "members":

@@ -23,7 +23,8 @@ _LEVEL = 1
 
 
 @cache
-def _zstd() -> ModuleType:
+def load_zstd() -> ModuleType:
+    """Return the Zstandard library."""
     if sys.version_info >= (3, 14):
         from compression import zstd
     else:
@@ -35,13 +36,13 @@ def compress(kind: int, payload: bytes) -> tuple[int, bytes]:
     """Return the (kind, payload) to store, compressed if worthwhile. Takes about 5 ms per MiB."""
     if len(payload) < PAYLOAD_BYTES_MIN:
         return kind, payload
-    smaller: bytes = _zstd().compress(payload, _LEVEL)
+    smaller: bytes = load_zstd().compress(payload, _LEVEL)
     return (kind | COMPRESSED, smaller) if len(smaller) < len(payload) else (kind, payload)
 
 
 def decompress(stored: bytes | memoryview) -> bytes | None:
     """Return the decompressed payload, or None if `stored` is not valid Zstandard data."""
-    zstd = _zstd()
+    zstd = load_zstd()
     try:
         payload: bytes = zstd.decompress(stored)
     except zstd.ZstdError:

@@ -20,6 +20,7 @@ FOLDER_NAME = "maintenance"
 """The outcomes are in a folder of their own, because a change of the cluster's directory would end the status IDLE."""
 CHECK_SECONDS_MAX = 600.0
 COMMAND_SECONDS_MAX = 12 * 3600.0
+"""The limit for a verification. A backup has one for each request instead, because its size has none."""
 STOP_SECONDS_MAX = 2.0
 MESSAGE_LENGTH_MAX = 1000
 
@@ -83,7 +84,7 @@ async def run_command(store: ClusterStore, cluster: Cluster, *words: str, target
         )
         assert process.stdout is not None
         try:
-            async with asyncio.timeout(COMMAND_SECONDS_MAX):
+            async with asyncio.timeout(None if target else COMMAND_SECONDS_MAX):
                 output = (await read_end(process.stdout)).decode(errors="replace")
                 await process.wait()
         except TimeoutError:

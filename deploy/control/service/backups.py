@@ -1,5 +1,8 @@
 """Takes a host's backups: on a schedule, on request, after an erasure, and before a deletion.
 
+The member on the host in charge uploads its own commits while this module allows it (`deploy.server.backup.archiver`).
+A command completes that backup, and reports the error, soon after the member has failed or has stopped too early.
+
 A cluster without a commit since its last backup is not woken, unless its folder in the target has changed. The records
 are the only memory of requested work, so another host, or this one after a restart, continues it.
 """
@@ -25,13 +28,14 @@ from deploy.control.service.background_commands import (
     run_command,
     write_outcome,
 )
+from deploy.control.service.channel import Upload
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint, sources_of
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.tables import Changes, Tables
-from deploy.control.service.wake_file import read_erasure, read_position
+from deploy.control.service.wake_file import ARCHIVE_LAG_NAME, read_erasure, read_position
 from deploy.server.admin.api import await_commits, commit_nothing
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read_contents
@@ -48,6 +52,9 @@ CLUSTERS_PER_POLL = 2000
 """A host with more clusters polls less often in proportion, because each round reads all records."""
 LISTING_SECONDS_MAX = 0.25
 RETRY_SECONDS = 5.0
+UPLOAD_SECONDS = 60.0
+"""How long a member may upload after the host has last confirmed that the target is the right one."""
+LAG_RETRY_SECONDS = 30.0
 _KIND = "backup"
 _INCOMPLETE = "the cluster was deleted without a last backup, so its last commits may be missing"
 Result = TypeVar("Result")
@@ -151,6 +158,8 @@ class Backups:
         self._threads = ThreadPoolExecutor(2 * JOBS_MAX + 1)  # a silent bucket must not block the threads that save
         self._errors: dict[str, str] = {}
         self._jobs: dict[str, _Job] = {}
+        self._watched: dict[str, Cluster] = {}  # the members in charge that have run since their last check
+        self._refused: set[str] = set()
 
     @property
     def failure_count(self) -> int:
@@ -168,6 +177,8 @@ class Backups:
         """Work until the task is canceled. A plain service without a target only ends the work that is left."""
         settings, erasures, checked_at = self._settings, dict[str, int](), dict[str, float]()
         async with asyncio.TaskGroup() as tasks:
+            if settings.backup_target:
+                tasks.create_task(self._allow_uploads())
             while True:
                 now, points = time.monotonic(), self._scope.tables.read(POINTS).values()
                 requested = {each.key for each in points if each.status == "CREATING"}
@@ -177,7 +188,7 @@ class Backups:
                     return
                 wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
                 records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}
-                for known in (self.latest, self._errors, erasures, checked_at):
+                for known in (self.latest, self._errors, self._watched, erasures, checked_at):
                     for key in known.keys() - records.keys():
                         del known[key]
                 due_at = now - min(settings.backup_seconds / 10, CHECK_SECONDS_MAX)
@@ -186,6 +197,9 @@ class Backups:
                     record, erased_us = records[key], erasures.get(key, 0)
                     if self._supervisor.is_awake(record.identifier):
                         erased_us = read_erasure(self._store.directory(record.identifier))
+                        self._watched[key] = record
+                    if key in self._watched and self._needs_help(record):
+                        checked_at.pop(key, None)
                     job = _Job(key in requested or erased_us != erasures.get(key, 0), record.owner)
                     is_due = checked_at.get(key, due_at) <= due_at and time.monotonic() < now + pause_seconds
                     if (job.is_requested or is_due) and self._has_turn(key, job):
@@ -197,6 +211,56 @@ class Backups:
                     self._jobs[""] = _Job(False, "")
                     tasks.create_task(self._run_job("", self._remove_deleted()))
                 await asyncio.sleep(pause_seconds)
+
+    async def _allow_uploads(self) -> None:
+        until: dict[str, float] = {}
+        while True:
+            now, records = time.monotonic(), {each.identifier: each for each in self._watched.values()}
+            until = {name: end for name, end in until.items() if end > now}
+            running = [each for each in records.values() if self._supervisor.is_running(each.identifier)]
+            due = [each for each in running if until.get(each.identifier, 0) < now + UPLOAD_SECONDS / 2]
+            self._refused &= records.keys()
+            for record, may_upload in zip(due, await asyncio.gather(*map(self._may_upload, due)), strict=True):
+                if may_upload:
+                    until[record.identifier] = now + UPLOAD_SECONDS
+            if self._store.isolation is not None:
+                self._store.isolation.uploaders = set(until)
+            for record in running:  # in every round, because the process may be a new one
+                seconds = until.get(record.identifier, 0) - time.monotonic()
+                self._supervisor.send(record.identifier, Upload(record.backup_folder, seconds))
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _may_upload(self, record: Cluster) -> bool:
+        try:
+            await self._scope.require_target(self._scope.group(record.journal_key))
+        except (BorealError, OSError):  # the scheduled backup that follows reports the reason
+            self._refused.add(record.identifier)
+            return False
+        self._refused.discard(record.identifier)
+        return True
+
+    def _lags(self, record: Cluster) -> bool:
+        return (
+            record.identifier in self._refused or (self._store.directory(record.identifier) / ARCHIVE_LAG_NAME).exists()
+        )
+
+    def _needs_help(self, record: Cluster) -> bool:
+        """Check whether a scheduled backup should run now in place of the member."""
+        key, known = record.journal_key, self.latest.get(record.journal_key, Backup(0.0, False))
+        if key in self._jobs or abs(time.time() - known.at) < LAG_RETRY_SECONDS:
+            return False
+        if not self._supervisor.is_awake(record.identifier):
+            del self._watched[key]
+        return not known.has_failed and self._lags(record)
+
+    async def take_now(self, record: Cluster, *, with_base: bool = False) -> bool:
+        """Bring the archive of a member of this host up to every acknowledged commit. Return whether that worked."""
+
+        async def take() -> Contents:
+            await self._scope.require_target(self._scope.group(record.journal_key))
+            return await self._take(record, record.backup_folder, *["--base"] * with_base)
+
+        return await self._with_all_commits(record, take) is not None
 
     def _has_turn(self, key: str, job: _Job) -> bool:
         alike = [each for each in self._jobs.values() if each.is_requested == job.is_requested]
@@ -231,12 +295,12 @@ class Backups:
     def _address(self, folder: str) -> str:
         if not self._settings.backup_target:
             raise BackupError("the cluster's host has no backup_target")
-        return f"{self._settings.backup_target.rstrip('/')}/{folder}"
+        return self._settings.archive_of(folder)
 
-    async def _take(self, record: Cluster, folder: str, *, expires: bool = False) -> Contents:
+    async def _take(self, record: Cluster, folder: str, *flags: str, expires: bool = False) -> Contents:
         settings, store, address = self._settings, self._store, self._address(folder)
         options = [data_option(store, record), *[f"--encrypt-to={each}" for each in settings.backup_encrypt_to]]
-        await run_command(store, record, "backup", "take", address, *options, target=address)
+        await run_command(store, record, "backup", "take", address, *options, *flags, target=address)
         if expires and settings.backup_keep_days:
             keep = f"--keep={settings.backup_keep_days}"
             await run_command(store, record, "backup", "expire", address, keep, target=address)
@@ -245,7 +309,7 @@ class Backups:
     async def _take_scheduled(self, record: Cluster, *, is_forced: bool) -> str:
         """Bring the cluster's own folder up to date if that is due. Return the error, or ""."""
         key, directory, now = record.journal_key, self._store.directory(record.identifier), time.time()
-        last, folder = read_outcome(directory, _KIND), _folder(record)
+        last, folder = read_outcome(directory, _KIND), record.backup_folder
         position, erased_us = read_position(directory), read_erasure(directory)
         content = f"{self._address(folder)} {position}"
         if last.content.rpartition(" ")[0] != self._address(folder):
@@ -255,6 +319,7 @@ class Backups:
             Backup(last.at, bool(last.error), last.began_at or max(record.created_at, record.recoverable_since) or now),
         )
         is_forced |= known.has_failed or not last.began_at or erased_us > last.erased_us
+        is_forced |= self._lags(record) and (position is None or content != last.content)
         if not is_forced and abs(now - max(known.at, known.current_at)) < self._settings.backup_seconds:
             return ""
         try:
@@ -316,7 +381,7 @@ class Backups:
             if error := await self._take_scheduled(record, is_forced=True):
                 raise BackupError(error)
             if read_erasure(store.directory(record.identifier)):  # without the cluster, this could never be done
-                address = self._address(_folder(record))
+                address = self._address(record.backup_folder)
                 options = ("--yes", "--expire-slots", "--expire-backups", f"--backup={address}")
                 await run_command(
                     store, record, "history", "erase", data_option(store, record), *options, target=address
@@ -345,7 +410,7 @@ class Backups:
     async def _record(self, record: Cluster) -> None:
         """Record the scheduled backup, and apply the cluster's latest policies and erasure to all its backups."""
         key, settings, tables, now = record.journal_key, self._settings, self._scope.tables, time.time()
-        directory, folder = self._store.directory(record.identifier), _folder(record)
+        directory, folder = self._store.directory(record.identifier), record.backup_folder
         last, erased_us, name = read_outcome(directory, _KIND), read_erasure(directory), folder.rpartition("/")[2]
 
         def updated(point: RecoveryPoint) -> RecoveryPoint:
@@ -416,8 +481,3 @@ class Backups:
                     folder, lambda target: target.remove([item.name for item in target.items("")][::-1])
                 )
             await self._update(lambda each: None if each.folder in folders else each)
-
-
-def _folder(record: Cluster) -> str:
-    # A cluster that joins a fleet, or is restored with it, becomes another database, which its backup would refuse.
-    return f"fleet/{record.membership.journal}" if record.membership is not None else record.identifier

@@ -65,6 +65,7 @@ class _Broker(socketserver.ThreadingUnixStreamServer):
         super().__init__(path, socketserver.BaseRequestHandler)
         self.region = settings.region
         self.restore_key_file = settings.restore_key_file
+        self.archive_of = settings.archive_of
         self.store = store
         self.isolation = isolation
         self.keys = AccessKeys(settings.access_keys_file)
@@ -153,7 +154,7 @@ class _Call:
     def put_object(self, token: str, name: _ObjectName) -> None:
         if self._broker.isolation.restore_recipients.get(token):  # `get_object` would then decrypt any object for it
             raise PermissionError("a restore may not write to the backup target")
-        self._target(token).put(name, self._file())
+        self._target(token, writes=True).put(name, self._file())
 
     def get_object(self, token: str, name: _ObjectName) -> None:
         if name.endswith(SUFFIX) and (recipient := self._broker.isolation.restore_recipients.get(token)):
@@ -166,11 +167,14 @@ class _Call:
         return self._target(token).items(folder)
 
     def remove_objects(self, token: str, names: list[_ObjectName]) -> None:
-        self._target(token).remove(names)
+        self._target(token, writes=True).remove(names)
 
-    def _target(self, token: str) -> Target:
-        if (address := self._broker.isolation.backup_targets.get(token)) is None:
-            raise PermissionError("only a scheduled backup may use the backup target")
+    def _target(self, token: str, *, writes: bool = False) -> Target:
+        """Return the target of a command's token, or without one the cluster's archive."""
+        isolation, cluster = self._broker.isolation, self._cluster
+        address = isolation.backup_targets.get(token) if token else self._broker.archive_of(cluster.backup_folder)
+        if not address or (writes and not token and cluster.identifier not in isolation.uploaders):
+            raise PermissionError("only a scheduled backup or the uploading member may use the backup target")
         return self._broker.open_target(address)
 
     def _file(self) -> Path:

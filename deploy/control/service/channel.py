@@ -53,6 +53,13 @@ class Limits(msgspec.Struct, frozen=True):
     may_deliver: bool = True
 
 
+class Upload(msgspec.Struct, frozen=True):
+    """Write to the archive for this long, if that is in this folder of the backup target."""
+
+    folder: str
+    seconds: float
+
+
 class Metered(msgspec.Struct, frozen=True):
     """What a SQL node uses.
 
@@ -255,7 +262,7 @@ class Stopped(msgspec.Struct, frozen=True):
 Message = (
     Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Leave | Shed | Move
     | Forked | Status | Activity | Stopping | Locked | Stopped
-    | StreamOrders | Grant | StreamReport | GrantWanted | Limits | Metered
+    | StreamOrders | Grant | StreamReport | GrantWanted | Limits | Metered | Upload
 )  # fmt: skip
 _FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind is not Start}
 

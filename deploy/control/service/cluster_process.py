@@ -47,6 +47,7 @@ from deploy.control.service.channel import (
     Status,
     Stopped,
     Stopping,
+    Upload,
     Wake,
 )
 from deploy.control.service.clusters import SYSTEM
@@ -58,6 +59,7 @@ from deploy.control.service.quota_agent import QuotaAgent
 from deploy.control.service.stream_agent import StreamAgent
 from deploy.control.service.streams import Grant, StreamOrders
 from deploy.control.service.wake_file import (
+    ARCHIVE_LAG_NAME,
     DAMAGED_NAME,
     DIFFERS_NAME,
     ERASURE_NAME,
@@ -155,6 +157,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
             stop_watching()
             remove_key(data)
         _note_history(node)
+        _note_archive(node)
         write_position(data.parent, node.journal.position)
         write_wake_time(data.parent, wake_at)
         if not process.moved.may_forward:
@@ -178,6 +181,15 @@ def _note_history(node: Node) -> None:
     if node.config.node.members and node.config.node.is_member:
         note = HistoryNote(node.replica.events.end, node.replica.histories.applied)
         write_history(Path(node.config.node.data_directory).parent, note)
+
+
+def _note_archive(node: Node) -> None:
+    if node.archiver is not None and node.view is not None:
+        state, directory = node.archiver.state, Path(node.config.node.data_directory).parent
+        lags = state.position < node.journal.position if node.stopped.is_set() else bool(state.error)
+        if lags != (directory / ARCHIVE_LAG_NAME).exists():
+            with contextlib.suppress(OSError):  # the scheduled backup follows in any case
+                write_note(directory, ARCHIVE_LAG_NAME, "" if lags else None)
 
 
 @contextlib.contextmanager
@@ -259,6 +271,7 @@ class _ClusterProcess:
             sleep_at = self._sleep_at()
             self._finish_transition()
             self._note_erasure()
+            _note_archive(node)
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
             if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
@@ -455,6 +468,8 @@ class _ClusterProcess:
                     self._listener.registry.cancel(message.process_id, message.secret)
                 case StreamOrders() | Grant():
                     self._streams.receive(message)
+                case Upload() if self._node.config.archive.archive.endswith(f"/{message.folder}"):
+                    self._node.uploads_until = time.monotonic() + message.seconds
                 case Limits() if self.quotas is not None:
                     self.quotas.apply(message)
                 case Reload() if self._has_started:

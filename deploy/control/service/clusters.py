@@ -237,6 +237,11 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         return self.placement or self.identifier
 
     @property
+    def backup_folder(self) -> str:
+        """Return its folder in `backup_target`. Joining a fleet, or a restore with it, makes it another database."""
+        return f"fleet/{self.membership.journal}" if self.membership is not None else self.identifier
+
+    @property
     def origin(self) -> tuple[str, int]:
         """Return the ID of the cluster that this one is a copy or restore of, or "", and its size if recorded, or 0."""
         if self.backup is not None:
@@ -399,6 +404,9 @@ class ClusterStore:
             cluster_policy_file=str(directory / POLICY_NAME),
             cluster_arn=settings.cluster_arn(cluster.account, cluster_of(cluster.identifier)),
             kms_key=cluster.kms_key,
+            archive=settings.archive_of(cluster.backup_folder),
+            archive_encrypt_to=settings.backup_encrypt_to,
+            archive_keep_days=settings.backup_keep_days,
             endpoint=settings.endpoint(cluster_of(cluster.identifier)),
             journal_retention_hours=cluster.journal_retention_hours,
             webhook_destinations_allowed=tuple(

@@ -45,6 +45,7 @@ _MODULES = (
     "deploy.server.node.gateway_sql",
     "deploy.server.node.http",
     "deploy.server.admin.handlers",
+    "deploy.server.backup.archiver",
     "deploy.server.monitoring.metrics",
     "deploy.server.node.member_sql",
 )

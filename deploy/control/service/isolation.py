@@ -23,6 +23,7 @@ from pathlib import Path
 import msgspec
 
 from deploy.control.service.settings import ServiceSettings
+from deploy.server.backup.status_file import without_secrets
 from deploy.server.certificates import CertificateError, ensure_server_certificate
 from deploy.server.config import Config, ConfigError
 from deploy.server.confinement import DIRECTORY_MODE, USER_IDS, VARIABLE, Confinement, user_of_cluster
@@ -54,6 +55,7 @@ class Isolation:
     Attributes:
         backup_targets: The address that each running backup may use, by its token.
         restore_recipients: By token, the public key of each process that needs objects which `restore.key` opens.
+        uploaders: The identifiers of the nodes that may write to their archives.
 
     Raises:
         ConfigError: The process lacks the privileges.
@@ -62,6 +64,7 @@ class Isolation:
     def __init__(self, settings: ServiceSettings, owners: Mapping[Path, str]) -> None:
         self.backup_targets: dict[str, str] = {}
         self.restore_recipients: dict[str, str] = {}
+        self.uploaders: set[str] = set()
         self._settings = settings
         self._users: dict[str, int] = {}
         _require_privileges(settings.directory)
@@ -107,7 +110,9 @@ class Isolation:
         except CertificateError as error:
             raise OSError(str(error)) from error
         file.chmod(0o644)
-        config = config.replace(tls_certificate_file=str(file), tls_key_file=str(file))
+        config = config.replace(
+            tls_certificate_file=str(file), tls_key_file=str(file), archive=without_secrets(config.archive.archive)
+        )
         if not is_system:
             return config
         # Peer authentication would refuse the service, which is the only other user that can reach the socket.

@@ -123,7 +123,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         audit_bytes_max: Maximum size of the audit log of API calls, and of that of logins. The oldest entries are
             removed first.
         backup_target: Bucket URL or directory in which every cluster gets a backup. Empty means no backups.
-        backup_seconds: Interval between the backups of a cluster that has new commits.
+        backup_seconds: Interval at which each backup is checked for lost objects, completed and expired. Commits are
+            uploaded within seconds regardless.
         backup_keep_days: How far back the backups stay restorable, and how long that of a deleted cluster is kept.
             0 keeps everything.
         backup_encrypt_to: The age or SSH public keys to which backups are encrypted.
@@ -227,6 +228,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     def backup_address(self) -> str:
         """Return `backup_target` as records name it, or ""."""
         return self.backup_target and recorded_address(self.backup_target).rstrip("/")
+
+    def archive_of(self, folder: str) -> str:
+        """Return the address of a folder in `backup_target`, or "" if there is no target."""
+        target = self.backup_target.rstrip("/") if "://" in self.backup_target else self.backup_address
+        return target and f"{target}/{folder}"
 
     def read_fleet_key(self) -> FleetKeys:
         """Return the fleet's keys. Raise ConfigError if their file is missing or damaged."""

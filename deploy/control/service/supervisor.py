@@ -51,6 +51,7 @@ from deploy.control.service.channel import (
     Start,
     Status,
     Stopped,
+    Upload,
     Wake,
 )
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of, peer_endpoint
@@ -339,10 +340,12 @@ class Supervisor:
             if may_know and process.demand != "none":
                 process.channel.offer(Cancel(process_id, secret))
 
-    def send(self, identifier: str, message: StreamOrders | Grant | Shed | Limits) -> None:
+    def send(self, identifier: str, message: StreamOrders | Grant | Shed | Limits | Upload) -> None:
         """Send a message to a node's process, if it has one. A full channel drops those that are repeated anyway."""
         if identifier in self._clusters and (process := self._clusters[identifier].process) is not None:
-            (process.channel.offer if isinstance(message, Grant | Shed | Limits) else process.channel.send)(message)
+            (process.channel.offer if isinstance(message, Grant | Shed | Limits | Upload) else process.channel.send)(
+                message
+            )
 
     def reload(self) -> None:
         """Make the running clusters load the server certificate again."""

@@ -9,6 +9,7 @@ The empty file `peers-lag` exists if a member may have lacked commits when this 
 A member of a replicated cluster also writes `history` when it stops or pauses, because its data may be encrypted. The
 empty files `differs` and `lost` say why it can never run again (`journal.errors.HistoryDiffers`, `DirectoryLost`).
 `damaged` says that its files are wrong, and `erasure` has the timestamp of the latest erasure that has been requested.
+`archive-lags` exists if the node cannot write to its archive, or has stopped before that had every commit.
 """
 
 from __future__ import annotations
@@ -31,7 +32,10 @@ DIFFERS_NAME: Final = "differs"
 LOST_NAME: Final = "lost"
 DAMAGED_NAME: Final = "damaged"
 ERASURE_NAME: Final = "erasure"
-Name = Literal["wake-at", "peers-lag", "position", "has-jobs", "history", "differs", "lost", "damaged", "erasure"]
+ARCHIVE_LAG_NAME: Final = "archive-lags"
+Name = Literal[
+    "wake-at", "peers-lag", "position", "has-jobs", "history", "differs", "lost", "damaged", "erasure", "archive-lags"
+]
 Content = Annotated[str, Meta(pattern=r"^[0-9.]{0,160}\n?\Z")]
 
 

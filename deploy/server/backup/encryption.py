@@ -5,12 +5,13 @@
 
 For a node that has a KMS key, the secret key is in the target, wrapped by that key: `keys/PUBLIC_KEY.json`.
 
-Each object can also be read with `age --decrypt`. Object names are not encrypted and reveal event positions and
-timestamps. Objects are encrypted and decrypted as streams, so temporary files only ever hold ciphertext.
+Each object can also be read with `age --decrypt`. Names and manifests are not encrypted, and reveal positions, times
+and sizes. Objects are encrypted and decrypted as streams, so temporary files only ever hold ciphertext.
 """
 
 from __future__ import annotations
 
+import hashlib
 import io
 import os
 import re
@@ -21,12 +22,22 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from deploy.server.backup.target import BackupError, Item, Target
+from deploy.server.backup.target import BackupError, Item, Missing, Target
 from deploy.server.keys import kms
 from journal.system import anonymous_file
 
 SUFFIX = ".age"
 KEYS = "keys"
+
+
+def stem_of(name: str) -> str:
+    """Return an object's name without its checksum and `SUFFIX`."""
+    return name.removesuffix(SUFFIX).partition("_")[0]
+
+
+def _checksum(file: Path) -> str:
+    with file.open("rb") as opened:
+        return hashlib.file_digest(opened, "sha256").hexdigest()[:16]
 
 
 def _age() -> Any:
@@ -205,13 +216,42 @@ class EncryptingTarget:
         Raises:
             BackupError, OSError: The object cannot be encrypted or written. Exceptions from `chunks` also propagate.
         """
+        with self._staged(name, chunks) as file:
+            self._target.put(name, file)
+
+    def put_checked(self, stem: str, suffix: str, chunks: Iterable[bytes]) -> str:
+        """Write an object like `put`, read it back, and return its name, which has the checksum of the stored bytes."""
+        with self._staged(stem + suffix, chunks) as file:
+            self._target.put(name := f"{stem}_{_checksum(file)}{suffix}", file)
+        if not self._matches(name):
+            self.remove([name])
+            raise BackupError(f"{self}/{name} was read back with other contents than were written")
+        return name
+
+    def is_intact(self, name: str) -> bool:
+        """Check whether an object exists with the checksum in its name, if that has one. This needs no secret key."""
+        try:
+            return "_" not in name or self._matches(name)
+        except Missing:
+            return False
+
+    def _matches(self, name: str) -> bool:
+        for _ in range(2):  # one bad transfer must not get a good object deleted
+            with anonymous_file() as file:
+                self._target.get(name, file)
+                if name.removesuffix(SUFFIX).endswith(_checksum(file)):
+                    return True
+        return False
+
+    @contextmanager
+    def _staged(self, name: str, chunks: Iterable[bytes]) -> Iterator[Path]:
         with anonymous_file() as file:
             with file.open("wb") as written:
                 if name.endswith(SUFFIX):
                     self._encrypt(name, chunks, written)
                 else:
                     written.writelines(chunks)
-            self._target.put(name, file)
+            yield file
 
     def _encrypt(self, name: str, chunks: Iterable[bytes], written: BinaryIO) -> None:
         reader, writer = _ChunkReader(chunks), _Writer(written)

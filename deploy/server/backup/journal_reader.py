@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from deploy.server.backup.target import BackupError, Removed
+from deploy.server.backup.threads import paced
 from journal.errors import CorruptData
 from journal.event import Event, chain_hash, decode_event, decode_event_head
 from journal.log.event_log import FIRST_LSN
@@ -80,11 +81,11 @@ class JournalReader:
         """Return the oldest position that the journal retains."""
         return self._segments(only_first=True)[0].next_position
 
-    def boundary_before(self, position: int) -> RecordBoundary:
+    def boundary_before(self, position: int, known: RecordBoundary | None = None) -> RecordBoundary:
         """Return the last record boundary before the event at `position`.
 
         Earlier events that share a record with that event may follow the boundary. If the journal ends before
-        `position`, return its end.
+        `position`, return its end. The search starts at a `known` boundary if that is nearer.
 
         Raises:
             Removed: The position is no longer retained.
@@ -101,6 +102,8 @@ class JournalReader:
         place = RecordBoundary(
             begin.sequence, 0, begin.next_position - 1, begin.previous_ts, begin.previous_hash, begin.lsn or FIRST_LSN
         )
+        if known is not None and place.position < known.position < position:
+            place = known
         for found in self.read(place):
             if found.place.position >= position:
                 break
@@ -120,7 +123,7 @@ class JournalReader:
             raise Removed(f"position {position + 1} is not retained")
         while True:
             is_newest = not self._exists(sequence + 1)
-            for record in self._records(sequence, offset, is_newest=is_newest):
+            for record in paced(self._records(sequence, offset, is_newest=is_newest)):
                 offset = record.end
                 path = self._path(sequence)
                 if record.kind == KIND_HEADER:

@@ -1,10 +1,14 @@
 """The contents of a backup, derived from its object names alone.
 
-    boreal-backup.json                    marks the target as a backup and identifies the cluster
-    events/FIRST-LAST-TIME-BEFORE-AFTER   a segment: the events at positions FIRST to LAST
-    bases/POSITION-TIME-BEGUN/…           a base snapshot: the storage view's files at POSITION, and `manifest`
-    ranges/BEGUN-PART/…                   one part of a base snapshot by range: a storage view's files, and `manifest`
-    ranges/BEGUN/OLDEST-POSITION-TIME     the list of those parts, whose positions are from OLDEST to POSITION
+    boreal-backup.json                              marks the target as a backup and identifies the cluster
+    events/FIRST-LAST-TIME-BEFORE-AFTER-BYTES.zst   a segment: the events at positions FIRST to LAST
+    files/SHA256-BEGUN                              a file of a storage view, which any number of manifests name
+    bases/POSITION-TIME-BEGUN/manifest-BYTES        a base snapshot: the manifest of all tables at POSITION
+    ranges/BEGUN-PART/manifest-BYTES                one part of a base snapshot by range
+    ranges/BEGUN/OLDEST-POSITION-TIME-COUNT         the list of those parts, at positions from OLDEST to POSITION
+
+These names end with a checksum (`EncryptingTarget.put_checked`). Objects of format 1 have no checksum, BYTES, COUNT or
+compression, and their files are beside each manifest. One backup may have both formats.
 
 TIME is the commit timestamp of the last event. BEFORE and AFTER are the shortened hash chain values before the first
 event and after the last. A name thus determines a segment's contents, two objects with the same name are identical, and
@@ -21,15 +25,19 @@ from datetime import UTC, datetime
 from itertools import accumulate
 from typing import NamedTuple
 
-from deploy.server.backup.encryption import SUFFIX
+from deploy.server.backup.encryption import SUFFIX, stem_of
 from deploy.server.backup.target import Item
+from deploy.server.backup.threads import paced
 
 MARK = "boreal-backup.json"
 EVENTS = "events"
 BASES = "bases"
 RANGES = "ranges"
+FILES = "files"
 MANIFEST = "manifest"
+COMPRESSED = ".zst"
 _HASH_DIGITS = 16
+_SEGMENT = re.compile(r"(\d+)-(\d+)-(\d+)-(\w*)-(\w*)(?:-(\d+)\.zst)?")
 
 
 class Segment(NamedTuple):
@@ -38,6 +46,7 @@ class Segment(NamedTuple):
     Attributes:
         commit_ts: Commit timestamp of the last event, in microseconds.
         before, after: Hash chain value before the first event and after the last, shortened by `short_hash`.
+        byte_count: The size before compression.
     """
 
     first: int
@@ -55,7 +64,7 @@ class Base(NamedTuple):
     Attributes:
         position, commit_ts: Position and commit timestamp of the last event that the snapshot includes. No earlier
             point can be restored from it.
-        folder: Object name prefix of the snapshot's files.
+        folder: Object name prefix of the snapshot's manifests.
         manifest: Name of the object that lists the files. It is written last; a snapshot without it is incomplete.
         spread: The number of events between its oldest part and `position`.
     """
@@ -75,10 +84,10 @@ class Base(NamedTuple):
     @property
     def is_by_range(self) -> bool:
         """Check whether `manifest` lists parts (`deploy.server.backup.parts`) instead of files."""
-        return not self.manifest.removesuffix(SUFFIX).endswith(MANIFEST)
+        return MANIFEST not in self.manifest
 
     def file_name(self, name: str) -> str:
-        """Return the name of the object that stores the snapshot's file `name`."""
+        """Return the name of the object that stores the snapshot's file `name` in format 1."""
         return f"{self.folder}/{name}{SUFFIX if self.manifest.endswith(SUFFIX) else ''}"
 
 
@@ -87,11 +96,13 @@ class Listing(NamedTuple):
 
     Attributes:
         remains: Objects of incomplete base snapshots, which are still being written or were interrupted.
+        files: The files that manifests share.
     """
 
     segments: list[Segment]
     bases: list[Base]
     remains: list[Item] = []
+    files: list[Item] = []
 
 
 def short_hash(value: bytes) -> str:
@@ -99,10 +110,16 @@ def short_hash(value: bytes) -> str:
     return value.hex()[:_HASH_DIGITS]
 
 
-def segment_name(segment: Segment, suffix: str) -> str:
-    """Return the object name for a segment."""
-    positions = f"{segment.first:016d}-{segment.last:016d}"
-    return f"{EVENTS}/{positions}-{segment.commit_ts:016d}-{segment.before}-{segment.after}{suffix}"
+def segment_stem(segment: Segment) -> str:
+    """Return the object name for a segment, up to its checksum."""
+    numbers = f"{segment.first:016d}-{segment.last:016d}-{segment.commit_ts:016d}"
+    return f"{EVENTS}/{numbers}-{segment.before}-{segment.after}-{segment.byte_count}{COMPRESSED}"
+
+
+def listed_bytes(name: str) -> int:
+    """Return the size of the shared files that a manifest lists, or 0 for any other object."""
+    found = re.search(rf"/{MANIFEST}-(\d+)_", name)
+    return int(found[1]) if found else 0
 
 
 def base_folder(position: int, commit_ts: int, now_ns: int) -> str:
@@ -117,24 +134,25 @@ def group_of(name: str) -> str:
 
 
 def begun_ns(name: str) -> int:
-    """Return the start time, in Unix nanoseconds, of the base snapshot or the part that an object belongs to.
+    """Return the start time, in Unix nanoseconds, of a file's upload, or of an object's base snapshot or part.
 
     If the name has no start time, return a time far in the future, so that the object is never pruned.
     """
-    number = name.partition("/")[2].partition("/")[0].rpartition("-")[2]
+    number = stem_of(name).partition("/")[2].partition("/")[0].rpartition("-")[2]
     return int(number) if number.isdecimal() else 1 << 63
 
 
 def read_listing(items: Iterable[Item]) -> Listing:
     """Classify objects by name into segments and base snapshots, ignoring unrelated objects."""
-    segments = []
+    segments, shared = [], []
     files: dict[str, list[Item]] = {}
-    for item in items:
+    for item in paced(items):
         kind, _, rest = item.name.partition("/")
-        parts = rest.removesuffix(SUFFIX).split("-")
-        if kind == EVENTS and len(parts) == 5 and all(part.isdecimal() for part in parts[:3]):
-            numbers = [int(part) for part in parts[:3]]
-            segments.append(Segment(numbers[0], numbers[1], numbers[2], parts[3], parts[4], item.name, item.byte_count))
+        if kind == EVENTS and (parts := _SEGMENT.fullmatch(stem_of(rest))):
+            first, last, commit_ts, size = map(int, (*parts.group(1, 2, 3), parts[6] or item.byte_count))
+            segments.append(Segment(first, last, commit_ts, parts[4], parts[5], item.name, size))
+        elif kind == FILES:
+            shared.append(item)
         elif kind in (BASES, RANGES):
             files.setdefault(group_of(item.name), []).append(item)
     bases = []
@@ -145,17 +163,18 @@ def read_listing(items: Iterable[Item]) -> Listing:
             remains += found
         else:
             bases.append(base)
-    return Listing(sorted(segments), sorted(bases), remains)
+    return Listing(sorted(segments), sorted(bases), remains, shared)
 
 
 def _base_in(folder: str, items: list[Item]) -> Base | None:
     """Return the base snapshot that consists of these objects, or None if it is incomplete."""
-    size = sum([item.byte_count for item in items])
+    size = sum([listed_bytes(item.name) or item.byte_count for item in items])
     for item in items:
-        name = item.name.removesuffix(SUFFIX)
-        if found := re.fullmatch(rf"{BASES}/(\d+)-(\d+)-\d+/{MANIFEST}", name):
+        name = stem_of(item.name)
+        if found := re.fullmatch(rf"{BASES}/(\d+)-(\d+)-\d+/{MANIFEST}(-\d+)?", name):
             return Base(int(found[1]), int(found[2]), folder, item.name, size)
-        if found := re.fullmatch(rf"{RANGES}/\d+/(\d+)-(\d+)-(\d+)", name):
+        found = re.fullmatch(rf"{RANGES}/\d+/(\d+)-(\d+)-(\d+)(?:-(\d+))?", name)
+        if found and len(items) > int(found[4] or 0):
             return Base(int(found[2]), int(found[3]), folder, item.name, size, int(found[2]) - int(found[1]))
     return None
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from deploy.server.backup.encryption import KEYS, EncryptingTarget
-from deploy.server.backup.listing import EVENTS, MARK, group_of, read_listing
+from deploy.server.backup.listing import EVENTS, FILES, MARK, group_of, read_listing
+from deploy.server.backup.manifests import remove_incomplete
 
 COPIES_MAX = 16
 COPY_BYTES_MAX = 64 << 10
@@ -41,4 +42,7 @@ def prepare_rewrite(target: EncryptingTarget, written: Contents) -> bool:
     folders = set(map(group_of, lost))
     target.remove([base.manifest for base in listing.bases if base.folder in folders])
     target.remove([segment.name for segment in listing.segments if segment.name in lost])
+    if FILES in folders:
+        target.remove([item.name for item in listing.files if item.name in lost])
+        remove_incomplete(target)
     return sizes != written.sizes

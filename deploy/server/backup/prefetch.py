@@ -11,11 +11,9 @@ from contextlib import ExitStack, closing
 from itertools import islice
 from pathlib import Path
 
-import msgspec
-
-from deploy.server.backup.create import CHUNK_BYTES, Manifest, manifest_of
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import Base
+from deploy.server.backup.manifests import CHUNK_BYTES, read_manifest
 from journal.errors import CorruptData
 from journal.system import anonymous_file
 
@@ -59,24 +57,24 @@ def prefetch_objects(target: EncryptingTarget, names: Sequence[str], folder: Pat
             stack.close()
 
 
-def read_base(target: EncryptingTarget, base: Base, into: Path | None, progress: Progress) -> None:
+def read_base(
+    target: EncryptingTarget, base: Base, into: Path | None, progress: Progress, proven: set[str] | None = None
+) -> None:
     """Verify a base snapshot's files against their checksums, and write them to `into` unless that is None.
 
     Args:
         progress: Called after each file with ("tables", bytes done, total bytes).
+        proven: Shared files to skip. The others are added.
 
     Raises:
         BackupError: An object cannot be read.
         CorruptData: The manifest or a file is damaged.
     """
-    try:
-        read = msgspec.json.decode(target.read(base.manifest), type=Manifest)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise CorruptData(f"{target}/{base.manifest} is damaged: {error}") from error
-    files = read.files
-    if read != manifest_of(files) or any("/" in file.name for file in files):
-        raise CorruptData(f"{target}/{base.manifest} is damaged: checksum mismatch or invalid file name")
-    names = [base.file_name(file.name) for file in files]
+    files = read_manifest(target, base.manifest)
+    if proven is not None:
+        files = [file for file in files if file.object_name not in proven]
+        proven.update(file.object_name for file in files if file.object_name)
+    names = [file.object_name or base.file_name(file.name) for file in files]
     done, total = 0, sum([file.byte_count for file in files])
     with closing(prefetch_objects(target, names, into)) as copies:
         for name, file, copy in zip(names, files, copies, strict=True):

@@ -21,8 +21,10 @@ from deploy.server.backup.listing import (
     begun_ns,
     chain_to,
     group_of,
+    listed_bytes,
     read_listing,
 )
+from deploy.server.backup.manifests import remove_incomplete, remove_unused, unused_files
 from deploy.server.backup.parts import read_parts
 from deploy.server.backup.prefetch import prefetch_objects, read_base
 from deploy.server.backup.segments import verified_bodies
@@ -31,6 +33,8 @@ from journal.errors import CorruptData
 
 REMAINS_SECONDS = 24 * 3600.0
 """A base snapshot that has no manifest this long after it, or its newest part, was begun is considered abandoned."""
+GRACE_SECONDS = 24 * 3600.0
+"""A younger file is kept although no manifest names it, because its writer may still be at work."""
 
 
 class Span(NamedTuple):
@@ -49,9 +53,9 @@ def read_backup(target: EncryptingTarget) -> Listing:
 
 
 def encryption_state(listing: Listing) -> tuple[int, int]:
-    """Count the segments, base snapshots and files of incomplete snapshots as (encrypted, unencrypted)."""
-    names = [each.name for each in listing.segments] + [each.name for each in listing.remains]
-    names += [base.manifest for base in listing.bases]
+    """Count the objects that may hold rows as (encrypted, unencrypted)."""
+    names = [each.name for each in listing.segments] + [each.name for each in listing.remains + listing.files]
+    names = [name for name in names + [base.manifest for base in listing.bases] if not listed_bytes(name)]
     encrypted_count = sum(name.endswith(SUFFIX) for name in names)
     return encrypted_count, len(names) - encrypted_count
 
@@ -98,7 +102,7 @@ def verify(target: EncryptingTarget, progress: Callable[[str, int, int], None]) 
                 raise
     for base in listing.bases:
         for each in [part.base for part in read_parts(target, base)] if base.is_by_range else [base]:
-            read_base(target, each, None, progress)
+            read_base(target, each, None, progress, proven)
     for earlier, later in pairwise(spans(listing)):
         raise CorruptData(f"{target} lacks events between positions {earlier.last} and {later.first}")
     return listing
@@ -126,7 +130,8 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
 
     Later restore points need the newest base snapshot at or before `keep_us` and everything after it. Without such a
     snapshot, only abandoned snapshot files are deleted. Base snapshots are deleted first and then segments, each oldest
-    first, so that the remainder is restorable wherever the deletion is interrupted.
+    first, so that the remainder is restorable wherever the deletion is interrupted. Files go last, if no remaining
+    manifest names them. Those since the newest base snapshot stay, so that the next one can resume.
 
     Args:
         keep_us: Commit timestamp in microseconds since the Unix epoch.
@@ -137,9 +142,18 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
     Raises:
         BackupError: The target cannot be written.
     """
-    listing = read_backup(target)
-    before = [base for base in listing.bases if base.commit_ts <= keep_us]
+    require_mark(target)
+    remove_incomplete(target)
+    listing = read_listing(target.items(""))
     _remove_remains(target, listing)
+    removed = _remove_older(target, listing, keep_us)
+    newest_ns = max([begun_ns(base.manifest) for base in listing.bases], default=0)
+    remove_unused(target, min(newest_ns, time.time_ns() - round(GRACE_SECONDS * 1e9)))
+    return removed
+
+
+def _remove_older(target: EncryptingTarget, listing: Listing, keep_us: int) -> tuple[list[Base], list[Segment]]:
+    before = [base for base in listing.bases if base.commit_ts <= keep_us]
     while before and not _is_complete(before[-1], listing.segments):
         before.pop()
     if not before:
@@ -163,6 +177,7 @@ def predates_erasure(target: EncryptingTarget, position: int, finished_us: int) 
     """
     listing = read_backup(target)
     names = [base.manifest for base in listing.bases] + [item.name for item in listing.remains]
+    names += unused_files(target, finished_us * 1000)
     is_older = any(segment.first < position for segment in listing.segments)
     return is_older or any(begun_ns(name) < finished_us * 1000 for name in names)
 
@@ -188,6 +203,7 @@ def expire_erased(target: EncryptingTarget, directory: Path) -> Base:
             _remove_base(target, base)
     target.remove([item.name for item in listing.remains if begun_ns(item.name) < began_ns])
     target.remove([segment.name for segment in segments])
+    remove_unused(target, began_ns)
     return new
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_locations
 from deploy.server.backup.target import BackupError
+from deploy.server.backup.threads import paced
 from deploy.server.certificates import peer_contexts
 from deploy.server.data_directory import SCRATCH_PREFIX, lock, remove_abandoned_scratch
 from journal.channel import Endpoint
@@ -67,7 +68,7 @@ def copy_replica(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Pa
     try:
         if view.frontier.position < position_min:
             raise BackupError(f"it is at position {view.frontier.position}, before position {position_min}")
-        for _ in contents(view):
+        for _ in paced(contents(view)):
             pass
     except BaseException:
         view.close()
@@ -95,7 +96,7 @@ def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> St
     while True:
         locations, found = locate(directory, key)
         failures = []
-        for peer in found.replicas:
+        for peer in paced(found.replicas):
             try:
                 return copy_replica(locations, peer, Bounds(key, found.high), path, position_min)
             except (BorealError, OSError) as error:

@@ -1,6 +1,6 @@
 """Backup segments: files of events in the event log's own segment format (`journal.log.segment`).
 
-The format has CRCs and the hash chain, so each file can be verified on its own. Its layout is:
+The format has CRCs and the hash chain, so each file can be verified on its own. It is one Zstandard frame of:
 
     header: position, timestamp, chain hash and LSN before the first event │ records …
 """
@@ -13,10 +13,11 @@ from typing import BinaryIO
 import msgspec
 
 from deploy.server.backup.journal_reader import JournalReader, RecordBoundary
-from deploy.server.backup.listing import Segment, short_hash
+from deploy.server.backup.listing import COMPRESSED, Segment, short_hash
 from deploy.server.backup.target import BackupError
 from journal.errors import CorruptData
 from journal.event import chain_hash
+from journal.log.compression import load_zstd
 from journal.log.event_records import KIND_EVENTS, KIND_HEADER, OPEN_KINDS, bodies_of
 from journal.log.event_segments import FORMAT_VERSION, SegmentHeader, decode_header
 from journal.log.segment import OVERHEAD_BYTES, Record, encode_record, read_stream
@@ -70,10 +71,12 @@ def segment_bytes(reader: JournalReader, begin: RecordBoundary, end: RecordBound
         Removed: The journal no longer retains these events.
         BackupError: The node rewrote the tail of its journal after a crash. The caller should retry.
     """
-    yield _header(begin)
+    compressor = load_zstd().ZstdCompressor(level=1)
+    yield compressor.compress(_header(begin))
     for record, place, is_whole in reader.read(begin):
-        yield encode_record(_NUMBER, record.kind, 0, 0, record.term, record.payload)
+        yield compressor.compress(encode_record(_NUMBER, record.kind, 0, 0, record.term, record.payload))
         if is_whole and place.hash == end.hash:
+            yield compressor.flush()
             return
     raise BackupError(f"the journal changed before position {end.position} while it was read")
 
@@ -87,16 +90,26 @@ def read_segment(stream: BinaryIO, name: str) -> tuple[SegmentHeader, Iterator[R
     """Return the header of a backup segment and an iterator over its records.
 
     Args:
-        name: Object name, for error messages.
+        name: Ends with the object's name.
 
     Raises:
         CorruptData: The segment is damaged. The iterator can raise this too.
     """
-    records = read_stream(stream, name, _NUMBER)
+    is_compressed = COMPRESSED in name.rpartition("/")[2]
+    records = _decompressed(stream, name) if is_compressed else read_stream(stream, name, _NUMBER)
     head = next(records, None)
     if head is None or head.kind != KIND_HEADER:
         raise CorruptData(f"{name} at offset 0: no header")
     return decode_header(name, head.payload), records
+
+
+def _decompressed(stream: BinaryIO, name: str) -> Iterator[Record]:
+    zstd = load_zstd()
+    try:
+        with zstd.ZstdFile(stream) as plain:
+            yield from read_stream(plain, name, _NUMBER)
+    except (zstd.ZstdError, EOFError) as error:
+        raise CorruptData(f"{name} is damaged: {error}") from error
 
 
 def verified_bodies(segment: Segment, stream: BinaryIO, name: str) -> Iterator[tuple[int, bytes]]:

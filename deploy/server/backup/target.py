@@ -118,7 +118,9 @@ class DirectoryTarget:
         try:
             self._path.mkdir(0o700, parents=True, exist_ok=True)
             for folder in reversed(Path(name).parents):
-                (self._path / folder).mkdir(0o700, exist_ok=True)
+                if not (self._path / folder).exists():
+                    (self._path / folder).mkdir(0o700, exist_ok=True)
+                    fsync_directory((self._path / folder).parent)
             try:
                 unfinished.touch(0o600)
                 shutil.copyfile(file, unfinished)
@@ -142,9 +144,10 @@ class DirectoryTarget:
     def items(self, folder: str) -> list[Item]:
         found = []
         try:
-            for path in (self._path / folder).rglob("*"):
+            for path in _files_below(self._path / folder):
                 if not path.name.startswith(_UNFINISHED) and path.is_file():
-                    found.append(Item(path.relative_to(self._path).as_posix(), path.stat().st_size))
+                    with contextlib.suppress(FileNotFoundError):  # a writer has just merged it
+                        found.append(Item(path.relative_to(self._path).as_posix(), path.stat().st_size))
         except OSError as error:
             raise BackupError(f"cannot read {self._path / folder}: {error}") from error
         return sorted(found)
@@ -158,6 +161,16 @@ class DirectoryTarget:
                 raise BackupError(f"cannot remove {path}: {error}") from error
             with contextlib.suppress(OSError):  # the directory is not empty yet
                 path.parent.rmdir()
+
+
+def _files_below(folder: Path) -> list[Path]:
+    """List a tree while others change it. An unreadable folder must not look empty, or its files would seem unused."""
+
+    def fail(error: OSError) -> None:
+        if not isinstance(error, FileNotFoundError | NotADirectoryError) and not error.filename.endswith("lost+found"):
+            raise error
+
+    return [Path(parent, name) for parent, _, names in os.walk(folder, onerror=fail) for name in names]
 
 
 class BucketTarget:
@@ -226,7 +239,7 @@ class BucketTarget:
 
 
 class BrokeredTarget:
-    """The target of a scheduled backup of an isolated cluster. Only `boreal serve` has the credentials."""
+    """A target of an isolated cluster: without a token, its archive. Only `boreal serve` has the credentials."""
 
     SECONDS_MAX = 3600.0
     NAMES_MAX = 100

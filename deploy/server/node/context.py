@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Callable, Coroutine, Iterator
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
@@ -21,6 +21,9 @@ from journal.channel import Endpoint
 from journal.environment import Environment
 from journal.errors import BorealError
 from journal.settings import AppliedBy
+
+if TYPE_CHECKING:
+    from deploy.server.backup.archiver import Archiver
 
 RESTART_SECONDS = 60.0
 
@@ -39,6 +42,7 @@ class NodeContext:
         peer_tls: The contexts for accepting and for opening connections to other nodes, or None for plain TCP.
         stopped_at, applied_by: See `ReplicaSettings`.
         needs_leader: Set by `Node.hasten_election`, possibly before the replica exists.
+        archiver: None unless the node is a member with an archive.
     """
 
     def __init__(
@@ -60,6 +64,7 @@ class NodeContext:
         self.stopped_at = float("inf")
         self.applied_by: AppliedBy = ()
         self.needs_leader = asyncio.Event()
+        self.archiver: Archiver | None = None
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
 

@@ -99,6 +99,7 @@ from journal.system import resident_bytes
 from storage.view import StorageView
 
 if TYPE_CHECKING:
+    from deploy.server.backup.archiver import Archiver
     from deploy.server.node.http import NodeHttpServer
     from deploy.server.node.local_gateway_supervisor import LocalGateways
     from deploy.server.node.sql_part import SqlPart
@@ -129,6 +130,7 @@ class Node:
         local_gateways: The node's local gateways, or None if it has none or has not got that far.
         http_port: The HTTP port, once started.
         http: None until the first HTTP connection.
+        uploads_until: For a node of `boreal serve`, the monotonic time until which it writes to its archive.
     """
 
     journal: JournalPart
@@ -165,6 +167,7 @@ class Node:
         self.sql: SqlPart | None = None
         self.local_gateways: LocalGateways | None = None
         self.http_port = 0
+        self.uploads_until = 0.0
         self.http: NodeHttpServer | None = None
         self.loop_waiting = LoopLagMonitor()
         self.history = MetricHistory()
@@ -194,6 +197,11 @@ class Node:
     def retention(self) -> Retention | None:
         """Return the journal retention of a member."""
         return self.member.retention if self.member is not None else None
+
+    @property
+    def archiver(self) -> Archiver | None:
+        """Return the archiver of a member that has an archive."""
+        return self._context.archiver
 
     @property
     def view(self) -> StorageView | None:
@@ -259,6 +267,10 @@ class Node:
         context.peer_tls = _peer_tls(config.node, is_hosted=bool(context.hosted_as))
         if self._faults is not None:
             context.spawn(self._faults.run())
+        if config.archive.archive and config.node.is_member:
+            from deploy.server.backup.archiver import Archiver
+
+            context.archiver = Archiver(config, lambda: self.journal.position, self._is_uploader)
         journal = self.journal = journal_of(context)
         timings = await journal.start()
         journal.lifetime.failed.add_done_callback(self._on_failed)
@@ -295,6 +307,9 @@ class Node:
             if url:
                 control.open(url, pg_host, self.pg_port)
         journal.run()
+        if context.archiver is not None:
+            context.archiver.start()
+            self._closing.push_async_callback(context.archiver.close)
         context.spawn(Eraser(journal, self.sql).run())
         if self.local_gateways is not None:
             await self.local_gateways.start()
@@ -308,6 +323,11 @@ class Node:
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
+
+    def _is_uploader(self) -> bool:
+        if self._context.hosted_as:
+            return time.monotonic() < self.uploads_until
+        return self.replica.is_leader or self._draining  # the next leader may be stopping too
 
     def _prepare_local_gateways_directory(self) -> None:
         """Delete what the local gateways of a killed node have left, which erasure would miss. Raises OSError."""
@@ -357,6 +377,8 @@ class Node:
             await self.sql.save_statistics()
             if has_quorum:
                 await self.sql.commit_local_state()
+        if self.archiver is not None:
+            await self.archiver.finish()
         await self._closing.aclose()
         self.stopped.set()
 

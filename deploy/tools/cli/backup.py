@@ -47,10 +47,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-BASE_SECONDS_MIN = 600.0
-"""Minimum interval between two attempts to take a base snapshot."""
-
-
 _target = click.argument("address", metavar="TARGET")
 key_option = file_option(
     "--key",
@@ -158,7 +154,10 @@ def take(
         taker = BackupWriter(open_backup(reachable, recipients), directory)
         count = taker.advance_to_now()
         if wants_base or taker.base_is_due:
-            _take_base(taker, taker.advance)
+            try:
+                (taker.take_base if wants_base else taker.take_due_base)(taker.advance)
+            except (BorealError, OSError) as error:  # the events are of use to an earlier or a later base snapshot
+                logger.error("could not take a base snapshot: %s", explain(error))
             count += taker.advance_to_now()
     record = _recorder(taker, directory, address, seconds if follow else DAY_SECONDS)
     record()
@@ -206,47 +205,32 @@ def _recorder(taker: BackupWriter, directory: Path, address: str, again_seconds:
     return record
 
 
-def _take_base(taker: BackupWriter, between: Callable[[], object] = lambda: None) -> None:
-    """Take a base snapshot, and log a failure instead of raising it.
-
-    The events are of use to an earlier base snapshot, or to a later one, so the backup continues.
-    """
-    try:
-        base = taker.take_base(between)
-    except (BorealError, OSError) as error:
-        logger.error("could not take a base snapshot: %s", explain(error))
-    else:
-        logger.info("took a base snapshot at position %d, %d bytes", base.position, base.byte_count)
-
-
 def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> None:
     """Back up new events every `seconds` until SIGTERM or SIGINT arrives, and then once more.
 
     Errors from the target or the node may be transient and are retried, except for a mismatch of history or encryption
-    keys, and in the last round. Base snapshots are slow, so they run in a daemon thread that does not delay the events
-    and ends with the process.
+    keys, and in the last round.
     """
+    from deploy.server.backup.archiver import BaseKeeper
     from deploy.server.backup.target import BackupError, OtherHistory, OtherRecipients
 
     stopped = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopped.set())
     sdnotify.SystemdNotifier().notify("READY=1")
-    base = threading.Thread()
-    base_at = time.monotonic()
+    bases = BaseKeeper(stopped)
     is_last = is_failing = False
     noted_at = time.monotonic()
     while not is_last:
         is_last = stopped.wait(seconds)
         try:
+            if is_failing:
+                taker.refresh()
             if is_last:  # The node may have acknowledged commits that are not in its event log yet.
                 taker.advance_to_now()
             else:
                 taker.advance()
-            if taker.base_is_due and not base.is_alive() and time.monotonic() > base_at:
-                base = threading.Thread(target=_take_base, args=(taker,), daemon=True)
-                base.start()
-                base_at = time.monotonic() + BASE_SECONDS_MIN
+                bases.poll(taker)
         except (OtherHistory, OtherRecipients):
             raise
         except (BackupError, OSError) as error:
@@ -274,7 +258,7 @@ def list_backup(address: str, as_json: bool) -> None:
 
     listing = read_backup(target := open_backup(address))
     found = spans(listing)
-    byte_count = sum([segment.byte_count for segment in listing.segments] + [base.byte_count for base in listing.bases])
+    byte_count = sum([item.byte_count for item in target.items("")])
     if as_json:
         report = {
             "spans": [span._asdict() for span in found],
@@ -305,7 +289,7 @@ def _show_encryption(listing: Listing) -> None:
     encrypted_count, plain_count = encryption_state(listing)
     if encrypted_count and plain_count:
         click.echo(
-            f"warning: {plain_count} of {encrypted_count + plain_count} segments and base snapshots are not "
+            f"warning: {plain_count} of {encrypted_count + plain_count} objects are not "
             "encrypted: start a new target and delete this one"
         )
     else:
@@ -341,7 +325,8 @@ def verify_backup(address: str, key: Path | None) -> None:
 def expire_backup(address: str, days: float) -> None:
     """Delete backup data older than the retention period.
 
-    The newest base snapshot from before the retention period is kept, along with everything after it.
+    The newest base snapshot from before the retention period is kept, along with everything after it. A table file
+    is deleted when no remaining base snapshot uses it and it is a day old.
     """
     from deploy.server.backup.prune import expire
 

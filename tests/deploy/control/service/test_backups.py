@@ -20,8 +20,9 @@ from botocore.exceptions import ClientError
 from deploy.control.service.background_commands import read_outcome
 from deploy.control.service.recovery_points import RecoveryPoint
 from deploy.control.service.wake_file import read_position
+from deploy.server.admin.api import fetch_position
 from deploy.server.backup.encryption import EncryptingTarget
-from deploy.server.backup.listing import MARK
+from deploy.server.backup.listing import MARK, read_listing
 from deploy.server.backup.missing_objects import prepare_rewrite, read_contents
 from deploy.server.backup.target import DirectoryTarget
 from frontend.wire.auth.access_keys import AccessKey
@@ -121,6 +122,33 @@ def test_a_lost_folder_is_written_again(tmp_path: Path) -> None:
         until(lambda: any(folder.glob("events/0*")))
         [point] = backup_client(service).list_recovery_points_by_resource(ResourceArn=cluster["arn"])["RecoveryPoints"]
         assert run(service, restore(service, point), "TABLE t") == [(1,)]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("isolate_accounts", ["false", "true"])
+def test_commits_reach_the_archive_without_the_schedule(isolate_accounts: str) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        (root := Path(name)).chmod(0o711)
+        with Service(root, backup_target=root / "target", idle_seconds=3, isolate_accounts=isolate_accounts) as service:
+            cluster = service.client().create_cluster()
+            directory, folder = (
+                each / cluster["identifier"] for each in (service.directory / "clusters", root / "target")
+            )
+
+            def archived() -> int:
+                return max([each.last for each in read_listing(DirectoryTarget(folder).items("")).segments], default=0)
+
+            with service.connect(cluster) as session:
+                for number in range(3):
+                    session.execute(f"CREATE TABLE t{number} ()".encode())
+                    position = fetch_position(directory / "data")
+                    until(lambda wanted=position: session.execute("SELECT 1") and archived() >= wanted)
+            until(lambda: read_position(directory) == archived())
+
+            folder.rename(root / "away")
+            folder.touch()
+            run(service, cluster, "CREATE TABLE missed ()")
+            until(lambda: read_outcome(directory, "backup").error)
 
 
 @pytest.mark.release

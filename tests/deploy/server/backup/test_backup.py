@@ -8,6 +8,7 @@ interrupted before each of its steps.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
@@ -29,6 +30,7 @@ from deploy.server.backup.create import MERGED_MIN, BackupWriter, mergeable
 from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
 from deploy.server.backup.journal_reader import JournalReader, RecordBoundary, Removed
 from deploy.server.backup.listing import EVENTS, MARK, Segment, exact_time
+from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.planning import RestorePoint, parse_restore_point
 from deploy.server.backup.prune import expire, read_backup, spans, verify
 from deploy.server.backup.restore import Restored, restore
@@ -38,6 +40,7 @@ from deploy.server.config import Config
 from deploy.server.data.verify import verify_directory
 from deploy.server.data_directory import RESTORING_NAME
 from journal.errors import BorealError, CorruptData
+from journal.log.compression import load_zstd
 from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from loadtest.target import foreign_environment
@@ -161,14 +164,14 @@ def _empty(path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", [_flip, _cut, _empty, Path.unlink])
-@pytest.mark.parametrize("place", ["events/*", "bases/*/*.sst", "bases/*/manifest", "boreal-backup.json"])
+@pytest.mark.parametrize("place", ["events/*", "files/*", "bases/*/manifest*", "boreal-backup.json"])
 def test_a_damaged_object_is_refused_by_name(
     copied: Path, tmp_path: Path, damage: Callable[[Path], None], place: str
 ) -> None:
     """Only base snapshot files are deleted here. `test_missing_objects` covers other missing objects."""
     files = sorted(copied.glob(place))
-    damaged = files[len(files) // 2]
-    if damage is Path.unlink and damaged.suffix != ".sst":
+    damaged = max(files, key=lambda each: each.stat().st_size) if place == "files/*" else files[len(files) // 2]
+    if damage is Path.unlink and place != "files/*":
         return
     damage(damaged)
     for attempt in (lambda: restored(copied, tmp_path / "data"), lambda: verify(opened(copied), silent)):
@@ -234,12 +237,36 @@ def test_restore_needs_an_empty_directory_and_an_incomplete_one_does_not_start(
     assert restored(history.backup, directory).position == ROWS + 2
 
 
+def copy_as_format_1(source: EncryptingTarget, target: EncryptingTarget) -> None:
+    """Store a backup with uncompressed segments, and with each base snapshot's files beside its manifest."""
+    listing, suffix = read_backup(source), target.suffix
+    target.put(MARK, [json.dumps({"format": 1, "database": json.loads(source.read(MARK))["database"]}).encode()])
+    for segment in listing.segments:
+        target.put(segment.name.rpartition("-")[0] + suffix, [load_zstd().decompress(source.read(segment.name))])
+    for base in listing.bases:
+        files = []
+        for file in read_manifest(source, base.manifest):
+            target.put(f"{base.folder}/{file.name}{suffix}", [source.read(file.object_name)])
+            files.append({"name": file.name, "byte_count": file.byte_count, "sha256": file.sha256})
+        digest = hashlib.sha256(json.dumps(files, separators=(",", ":")).encode()).hexdigest()
+        target.put(f"{base.folder}/manifest{suffix}", [json.dumps({"files": files, "sha256": digest}).encode()])
+
+
+def test_a_backup_of_format_1_is_continued_and_expires(history: History, tmp_path: Path) -> None:
+    copy_as_format_1(opened(history.backup), target := opened(tmp_path / "old"))
+    target.remove([read_backup(target).segments[-1].name])
+    assert (writer := BackupWriter(target, history.data)).advance()
+    assert restored(target, tmp_path / "data", is_recent=True).hash == history.hashes[ROWS + 2]
+    new = writer.put_base(tmp_path / "data" / "view")
+    expire(target, new.commit_ts)
+    assert [item.name for item in target.items("bases")] == [verify(target, silent).bases[0].manifest]
+
+
 def test_encrypted_with_the_operators_key(history: History, tmp_path: Path) -> None:
     recipients = [make_key(tmp_path / "right")]
     make_key(tmp_path / "wrong")
     plain, sealed = opened(history.backup), EncryptingTarget(DirectoryTarget(tmp_path / "sealed"), recipients)
-    for item in plain.items(""):
-        sealed.put(item.name if item.name == MARK else f"{item.name}.age", [plain.read(item.name)])
+    copy_as_format_1(plain, sealed)
     for key, message in ((None, "its secret key is needed"), ("wrong", "cannot decrypt .*[.]age")):
         identities = read_identities(tmp_path / key if key else None)
         with pytest.raises(BackupError, match=message):
@@ -251,7 +278,7 @@ def test_encrypted_with_the_operators_key(history: History, tmp_path: Path) -> N
 
 def new_target(history: History, path: Path) -> Path:
     """Create an empty target that already names the database, because a stopped node cannot report the name."""
-    return shutil.copytree(history.backup, path, ignore=shutil.ignore_patterns("events", "bases"))
+    return shutil.copytree(history.backup, path, ignore=shutil.ignore_patterns("events", "bases", "files"))
 
 
 def run_boreal(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
@@ -269,7 +296,9 @@ def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
         with pytest.raises(BackupError, match=f"is encrypted to {key}"):
             BackupWriter(EncryptingTarget(DirectoryTarget(target), [make_key(tmp_path / "other")]), server.data)
     files = [path for path in target.rglob("*") if path.is_file()]
-    assert [path.name for path in files if path.suffix != ".age" or b"secret" in path.read_bytes()] == [MARK]
+    assert not any(b"secret" in path.read_bytes() for path in files)
+    [base] = read_backup(opened(target)).bases
+    assert {path for path in files if path.suffix != ".age"} == {target / MARK, target / base.manifest}
     assert run_boreal("restore", target, "--data", tmp_path / "restored", "--key", tmp_path / "key").returncode == 0
     for directory in (target, server.data, tmp_path / "restored"):
         paths = [path for path in (directory, *directory.rglob("*")) if path.name != "backup.json"]
@@ -308,7 +337,8 @@ def test_no_plaintext_is_in_a_temporary_file(history: History, tmp_path: Path, m
         for path in Path("/proc/self/fd").iterdir():
             if str(temporary) in os.path.realpath(path):
                 searched.append(path)
-                assert b"x" * 400 not in path.read_bytes()
+                content = path.read_bytes()  # compression would hide the rows from a search
+                assert content.startswith((b"age-encryption.org/", b"{")) or not content
 
     class Searching(DirectoryTarget):
         def put(self, name: str, file: Path) -> None:
@@ -430,7 +460,7 @@ def test_backup_interrupted_at_any_step_is_usable(history: History, tmp_path: Pa
 @pytest.mark.usefixtures("small_pieces")
 def test_two_members_back_up_concurrently(history: History, tmp_path: Path) -> None:
     """The two backup writers do not coordinate, and one starts later."""
-    shutil.copytree(history.backup, tmp_path / "backup", ignore=shutil.ignore_patterns("events", "bases"))
+    shutil.copytree(history.backup, tmp_path / "backup", ignore=shutil.ignore_patterns("events", "bases", "files"))
     first, second = [BackupWriter(opened(tmp_path / "backup"), history.data) for _ in range(2)]
     for _ in range(5):
         first.advance()

@@ -23,6 +23,7 @@ from deploy.server.backup import create, prune, range_copies, verify_cluster
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.journal_reader import JournalReader
 from deploy.server.backup.listing import RANGES, Base, begun_ns
+from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.parts import read_parts
 from deploy.server.backup.planning import RestorePoint
 from deploy.server.backup.prune import expire, read_backup, spans, verify
@@ -216,11 +217,26 @@ def test_parts_are_abandoned_only_when_no_new_one_is_written(
 
 def test_a_damaged_part_is_named(history: History, pruned: Path, tmp_path: Path) -> None:
     part = read_parts(opened(pruned), history.base)[2]
-    file = next((pruned / part.base.folder).glob("*.sst"))
+    files = read_manifest(opened(pruned), part.base.manifest)
+    file = pruned / next(each.object_name for each in files if each.name.endswith(".sst"))
     file.write_bytes(file.read_bytes()[:-1])
     for attempt in (lambda: verify(opened(pruned), silent), lambda: restored(pruned, tmp_path / "data")):
-        with pytest.raises(CorruptData, match=f"{part.base.folder}/{file.name} is damaged"):
+        with pytest.raises(CorruptData, match=f"files/{file.name} is damaged"):
             attempt()
+
+
+def test_a_lost_part_is_noticed_and_an_interrupted_base_snapshot_resumes(
+    history: History, pruned: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target, last = opened(pruned), history.positions[-1]
+    target.remove([read_parts(target, history.base)[2].base.manifest])
+    cluster = Cluster(history.data, history.ranges, last, [last, last], tmp_path)
+    cluster.install(monkeypatch)
+    with pytest.raises(IndexError):  # at the third copy
+        BackupWriter(target, history.data).take_due_base()
+    cluster.positions += [last, last]
+    BackupWriter(target, history.data).take_due_base()
+    assert restored(pruned, tmp_path / "data").position == last
 
 
 def restore_node(backup: Path, path: Path, role: str, point: RestorePoint, names: tuple[str, ...]) -> None:

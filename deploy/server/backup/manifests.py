@@ -1,0 +1,132 @@
+"""Manifests, each of which lists the files of one storage view, and the table files that they share.
+
+A manifest has only file names, sizes and hashes. It is not encrypted, so unused files are found without a secret key.
+A writer may reuse a file just while it is deleted as unused. Both sides therefore end with `remove_incomplete`, and the
+later one notices. Functions raise BackupError or CorruptData.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from deploy.server.backup.encryption import SUFFIX, EncryptingTarget
+from deploy.server.backup.listing import BASES, FILES, MANIFEST, RANGES, begun_ns, listed_bytes
+from deploy.server.backup.target import Missing
+from deploy.server.backup.threads import paced
+from journal.errors import CorruptData
+
+logger = logging.getLogger(__name__)
+
+CHUNK_BYTES = 1 << 20
+
+
+class BaseFile(msgspec.Struct, omit_defaults=True):
+    """A file of a storage view, and the object that stores it. In format 1, that is beside the manifest instead."""
+
+    name: str
+    byte_count: int
+    sha256: str
+    object_name: str = ""
+
+
+class Manifest(msgspec.Struct):
+    """The files of a storage view, and the checksum of their JSON encoding."""
+
+    files: list[BaseFile]
+    sha256: str
+
+
+def manifest_of(files: list[BaseFile]) -> Manifest:
+    """Build the manifest, including its checksum, for these files."""
+    return Manifest(files, hashlib.sha256(msgspec.json.encode(files)).hexdigest())
+
+
+def read_manifest(target: EncryptingTarget, name: str) -> list[BaseFile]:
+    """Return the files of a manifest."""
+    try:
+        read = msgspec.json.decode(target.read(name), type=Manifest)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise CorruptData(f"{target}/{name} is damaged: {error}") from error
+    names = [file.name + file.object_name.removeprefix(f"{FILES}/") for file in read.files]
+    if read != manifest_of(read.files) or any("/" in each for each in names):
+        raise CorruptData(f"{target}/{name} is damaged: checksum mismatch or invalid file name")
+    return read.files
+
+
+class FileUploader:
+    """Uploads the files that a target lacks. It reads the others back, or every later manifest would inherit damage."""
+
+    def __init__(self, target: EncryptingTarget) -> None:
+        self._target = target
+        self._known = {item.name.partition("-")[0]: item.name for item in target.items(FILES)}
+
+    def put_view(self, path: Path, folder: str) -> tuple[str, int]:
+        """Store a closed storage view. Return the name of its manifest in `folder`, and the size of its files."""
+        files = [self._put(file) for file in paced(sorted(path.iterdir()))]
+        byte_count, content = sum([file.byte_count for file in files]), msgspec.json.encode(manifest_of(files))
+        return self._target.put_checked(f"{folder}/{MANIFEST}-{byte_count}", "", [content]), byte_count
+
+    def _put(self, file: Path) -> BaseFile:
+        target = self._target
+        with file.open("rb") as opened:
+            digest = hashlib.file_digest(opened, "sha256").hexdigest()
+            name = self._known.get(stem := f"{FILES}/{digest}")
+            if name is None or name.endswith(SUFFIX) != bool(target.recipients) or not target.is_intact(name):
+                opened.seek(0)
+                chunks = paced(iter(partial(opened.read, CHUNK_BYTES), b""))
+                name = self._known[stem] = target.put_checked(f"{stem}-{time.time_ns():019d}", target.suffix, chunks)
+        return BaseFile(file.name, file.stat().st_size, digest, name)
+
+
+def list_manifests(target: EncryptingTarget, prefix: str = "") -> list[str]:
+    """Return the manifests that use shared files, also those of unfinished base snapshots."""
+    names = [item.name for folder in (BASES, RANGES) for item in target.items(folder)]
+    return [name for name in names if name.startswith(prefix) and listed_bytes(name)]
+
+
+def _read_all(target: EncryptingTarget, names: list[str]) -> Iterator[tuple[str, list[BaseFile]]]:
+    """Yield each manifest that still exists with its files. A damaged one has none."""
+    for name in names:
+        try:
+            yield name, read_manifest(target, name)
+        except Missing:
+            continue
+        except CorruptData:
+            if target.is_intact(name):
+                raise
+            yield name, []
+
+
+def remove_incomplete(target: EncryptingTarget, prefix: str = "") -> list[str]:
+    """Delete the manifests that are damaged, or whose files are missing or truncated. Return the others."""
+    names, kept = list_manifests(target, prefix), []  # before the files, which are written first
+    sizes = {item.name: item.byte_count for item in target.items(FILES)}
+    for name, files in _read_all(target, names):
+        if files and all(sizes.get(file.object_name, -1) >= file.byte_count for file in files):
+            kept.append(name)
+        else:
+            logger.warning("deleting %s/%s, which is damaged or has lost files", target, name)
+            target.remove([name])
+    return kept
+
+
+def unused_files(target: EncryptingTarget, before_ns: int) -> list[str]:
+    """Return the files from before a Unix time that no manifest names."""
+    names = {item.name for item in target.items(FILES) if begun_ns(item.name) < before_ns}
+    for _, files in _read_all(target, list_manifests(target) if names else []):
+        names -= {file.object_name for file in files}
+    return sorted(names)
+
+
+def remove_unused(target: EncryptingTarget, before_ns: int) -> None:
+    """Delete the `unused_files`."""
+    if names := unused_files(target, before_ns):
+        target.remove(names)
+        remove_incomplete(target)

@@ -1,0 +1,37 @@
+"""Threads that work for the archive inside a node, where they share the interpreter lock with the event loop."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
+
+from deploy.server.backup.target import BackupError
+
+STEP_SECONDS = 0.0005
+PAUSE_SECONDS = 0.001
+Element = TypeVar("Element")
+
+
+class PacedThread(threading.Thread):
+    """A thread whose `paced` loops pause often, and raise BackupError once `stopped` is set."""
+
+    def __init__(self, work: Callable[[], None], stopped: threading.Event) -> None:
+        super().__init__(target=work, name="archive", daemon=True)  # a silent bucket must not keep the process alive
+        self.stopped = stopped
+
+
+def paced(elements: Iterable[Element]) -> Iterator[Element]:
+    """Iterate with pauses in a `PacedThread`, and at full speed in any other."""
+    thread = threading.current_thread()
+    if not isinstance(thread, PacedThread):
+        yield from elements
+        return
+    pause_at = 0.0
+    for element in elements:
+        if time.monotonic() > pause_at:
+            if thread.stopped.wait(PAUSE_SECONDS):
+                raise BackupError("the node is stopping")
+            pause_at = time.monotonic() + STEP_SECONDS
+        yield element

@@ -1,0 +1,199 @@
+"""The archive is incremental, is read back, and follows a node by itself.
+
+Method: real nodes write to directories and to an S3 server. Targets damage what they store or disappear, and the result
+is restored. `ARCHIVE_ROWS=5000000` runs the measurement with 1 GB.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from deploy.server.admin.api import fetch_position
+from deploy.server.backup import archiver, prune
+from deploy.server.backup.archive import find_parts
+from deploy.server.backup.archiver import Archiver
+from deploy.server.backup.create import BackupWriter
+from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
+from deploy.server.backup.listing import EVENTS, FILES, Base
+from deploy.server.backup.manifests import read_manifest
+from deploy.server.backup.prune import expire, expire_erased, predates_erasure, read_backup, verify
+from deploy.server.backup.target import BackupError, DirectoryTarget, open_target
+from deploy.server.config import Config
+from storage.encoding.bounds import ALL_KEYS
+from tests.bucket import bucket
+from tests.deploy.control.fleet.fleets import until
+from tests.deploy.server.backup.test_backup import Ended, Ending, opened, restored, silent
+from tests.server import Server, slowness
+
+pytestmark = pytest.mark.xdist_group("archive")
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    with Server(tmp_path_factory.mktemp("archive")) as started:
+        commit(started, "CREATE TABLE t AS SELECT generate_series(1, 1000) AS n")
+        yield started
+
+
+def commit(server: Server, statement: str = "INSERT INTO t VALUES (0)") -> int:
+    with server.connect() as connection:
+        connection.execute(statement.encode())
+    return fetch_position(server.data)
+
+
+def files_of(target: EncryptingTarget, base: Base, suffix: str = "") -> set[str]:
+    return {each.object_name for each in read_manifest(target, base.manifest) if each.name.endswith(suffix)}
+
+
+def stored_files(target: EncryptingTarget) -> set[str]:
+    return {item.name for item in target.items(FILES)}
+
+
+def test_files_are_shared_replaced_and_deleted_without_the_secret_key(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = DirectoryTarget(path := tmp_path / "archive")
+    writer = BackupWriter(target := EncryptingTarget(store, [make_key(tmp_path / "key")]), server.data)
+    position = commit(server)
+    writer.advance_to_now()
+    view = tmp_path / "first" / "view"
+    restored(readable := EncryptingTarget(store, (), read_identities(tmp_path / "key")), view.parent)
+    with pytest.raises(Ended):
+        BackupWriter(EncryptingTarget(Ending(path, 3)), server.data).put_base(view)
+    left, first = stored_files(target), writer.put_base(view)
+    assert left >= (shared := files_of(target, first, ".sst")) == files_of(target, writer.put_base(view), ".sst")
+
+    (path / min(shared)).write_bytes((path / min(shared)).read_bytes()[::-1])
+    last, everything = writer.put_base(view), stored_files(target)
+    assert len(expire(target, last.commit_ts)[0]) == 2
+    assert stored_files(target) == everything
+    monkeypatch.setattr(prune, "GRACE_SECONDS", 0)
+    expire(target, last.commit_ts)
+    assert stored_files(target) == files_of(target, last)
+    assert restored(readable, tmp_path / "second", is_recent=True).position >= position
+
+    target.remove(sorted(files_of(target, last, ".sst")))
+    expire(target, 0)
+    assert not read_backup(target).bases
+
+
+def test_erasure_reaches_files_that_no_manifest_names(server: Server, tmp_path: Path) -> None:
+    BackupWriter(target := opened(tmp_path), server.data)
+    target.put_checked(f"{FILES}/abc-{time.time_ns() - 1000}", "", [b"private"])
+    assert predates_erasure(target, 0, finished_us := time.time_ns() // 1000)
+    assert files_of(target, expire_erased(target, server.data)) == stored_files(target)
+    assert not predates_erasure(target, 0, finished_us)
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_wrongly_stored_segment_does_not_count(server: Server, tmp_path: Path, is_killed: bool) -> None:
+    class Damaging(DirectoryTarget):
+        def put(self, name: str, file: Path) -> None:
+            file.write_bytes(file.read_bytes()[::-1])
+            super().put(name, file)
+            if is_killed:
+                raise Ended
+
+    (writer := BackupWriter(opened(tmp_path), server.data)).advance_to_now()
+    position = commit(server)
+    with pytest.raises(Ended if is_killed else BackupError):
+        BackupWriter(EncryptingTarget(Damaging(tmp_path)), server.data).advance_to_now()
+    assert BackupWriter(opened(tmp_path), server.data, is_passive=True).newest == writer.newest
+    BackupWriter(opened(tmp_path), server.data).advance_to_now()
+    assert verify(opened(tmp_path), silent).segments[-1].last >= position
+
+
+def test_members_learn_what_is_archived(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"UPLOAD_SECONDS": 0.1, "RELIST_SECONDS": 0.1, "RETRY_SECONDS": (0.1, 0.1)}.items():
+        monkeypatch.setattr(archiver, name, value)
+    (path := tmp_path / "archive").touch()
+    config, position = Config.of(data_directory=str(server.data), archive=str(path)), commit(server)
+    uploader, other = (
+        Archiver(config, lambda: position, lambda: True),
+        Archiver(config, lambda: position, lambda: False),
+    )
+    uploader.start()
+    other.start()
+    try:
+        until(lambda: uploader.state.error)
+        assert (uploader.state.position, other.state.position) == (0, 0)
+        path.unlink()
+        uploader.request_base()
+        until(lambda: uploader.state.bases and not uploader.state.error)
+        began, position = time.time(), commit(server)
+        until(lambda: other.state.position >= position and other.state.current_at > began)
+        assert (other.state.first, other.state.is_readable) == (1, True)
+        assert other.state.bases == tuple([part.base for part in find_parts(opened(path), ALL_KEYS)])
+        path.rename(tmp_path / "lost")
+        position = commit(server)
+        until(lambda: uploader.state.position >= position)
+    finally:
+        for each in (uploader, other):
+            asyncio.run(each.close())
+    assert restored(path, tmp_path / "data").position >= position
+
+
+@pytest.mark.release
+@pytest.mark.timeout(7200)
+def test_a_backup_after_one_percent_of_the_rows_have_changed(tmp_path: Path) -> None:
+    sizes: list[int] = []
+
+    class Counting(DirectoryTarget):
+        def put(self, name: str, file: Path) -> None:
+            sizes.append(file.stat().st_size)
+            super().put(name, file)
+
+    count, target = int(os.environ.get("ARCHIVE_ROWS", "30000")), EncryptingTarget(Counting(tmp_path / "archive"))
+    text = " || ".join(["md5(random()::text)"] * 6)
+    with Server(tmp_path / "node") as server:
+        commit(server, "CREATE TABLE t (id uuid PRIMARY KEY, body text)")
+        commit(server, f"INSERT INTO t SELECT gen_random_uuid(), {text} FROM generate_series(1, {count})")
+        (writer := BackupWriter(target, server.data)).advance_to_now()
+        data_bytes = writer.take_base().byte_count
+        sizes.clear()
+        position = commit(server, f"UPDATE t SET body = {text} WHERE random() < 0.01")
+        writer.advance_to_now()
+        writer.take_due_base()
+        share = sum(sizes) / data_bytes
+        assert restored(target, tmp_path / "data", is_recent=True).position >= position
+        writer.take_base()  # its size depends on RocksDB's compactions
+    print(f"of {data_bytes} bytes, the backup uploaded {share:.1%}, and {sum(sizes) / data_bytes:.1%} with --base")
+    assert 0 < share <= 0.05
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+def test_a_restore_from_s3_lacks_only_seconds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    seconds_max, acknowledged = 10 * slowness(), list[float]()
+    with bucket() as variables:
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        target, server = EncryptingTarget(open_target("s3://backups/a")), Server(tmp_path, archive="s3://backups/a")
+        server.environment |= variables
+        with server:
+            commit(server, "CREATE TABLE t (n integer)")
+            until(lambda: target.items(EVENTS))
+            BackupWriter(target, server.data).take_base()
+            with server.connect() as connection:
+                while not acknowledged or acknowledged[-1] < acknowledged[0] + 25:
+                    connection.execute("INSERT INTO t VALUES (1)")
+                    acknowledged.append(time.monotonic())
+                    time.sleep(0.02)
+            server.kill()
+            shutil.rmtree(server.data)
+            restored(target, server.data)
+            server.settings["archive"] = str(tmp_path / "second")
+            server.start()
+            with server.connect() as connection:
+                [(count,)] = connection.execute("SELECT count(*) FROM t").fetchall()
+    assert count
+    lost_seconds = acknowledged[-1] - acknowledged[count - 1]
+    print(f"the restore lacks {len(acknowledged) - count} of {len(acknowledged)} commits: {lost_seconds:.1f} s")
+    assert lost_seconds <= seconds_max
