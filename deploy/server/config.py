@@ -84,6 +84,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
         generation: Increases when a cluster is restored or recovered, and is the same on all its nodes. Connections
             from nodes of another generation are rejected. Unlike `cluster`, it does not affect clients' tokens.
         region: Region of the node. Nodes with the same region share their row locks, so they should be close together.
+        zone: Availability zone of a storage node. A region keeps each range in two zones if it can. Empty means that
+            its `peer_host` is a zone of its own.
         profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
             DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
             limits. Use the same profile on every node.
@@ -118,6 +120,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     cluster: Annotated[str, Meta(min_length=1)] = "boreal"
     generation: Annotated[int, Meta(ge=1)] = 1
     region: str = "local"
+    zone: str = ""
     profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
     locale: str = ""
     commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0

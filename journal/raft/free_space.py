@@ -41,6 +41,7 @@ class FreeSpace:
 
     Attributes:
         measure: Returns this member's room in bytes, which is negative while it uses its reserve.
+        measure_storage: Returns the same for the fullest storage node that shares its disk. It counts like a quorum's.
         reserve_bytes: The size of this member's reserve.
         voters: Returns the names of the voting members.
         disk_bytes: How much more a quorum can store, as of the last `refresh`.
@@ -53,6 +54,7 @@ class FreeSpace:
         self._reports: dict[str, _Report] = {}
         self._spent_bytes = 0
         self.measure: Callable[[], int] = lambda: UNLIMITED
+        self.measure_storage: Callable[[], int] = lambda: UNLIMITED
         self.voters: Callable[[], Collection[str]] = lambda: (own,)
         self.reserve_bytes = 0
         self.left_bytes = self._granted_bytes = self._own_bytes = self._quorum_bytes = UNLIMITED
@@ -111,6 +113,7 @@ class FreeSpace:
         self._quorum_bytes = min(quorum, default=UNLIMITED)
         # A leader cannot pause, so it stops where another member would.
         self.disk_bytes = min(self._quorum_bytes, self._own_bytes + self.reserve_bytes // 2 if leads else UNLIMITED)
+        self.disk_bytes = min(self.disk_bytes, self.measure_storage())
         self._spent_bytes = self._spent()
         self.left_bytes = self._granted_bytes = min(self.disk_bytes, self._quota_end - self._spent_bytes)
 

@@ -21,7 +21,8 @@ Then the ranges follow size and load. A move is a leaving replica and a replacem
 No rule undoes another. A merged range has at most half the size and a quarter of the load at which it would be split,
 the halves of a split are not merged for `range_cooldown_seconds`, and a move by size never makes a node too busy.
 
-A region's replicas of a range are on at least two hosts (`StorageNodeRecord.host`), if a second host has room for one.
+A region's replicas of a range are on at least two hosts, if a second host has room for one. All nodes of one zone
+count as one host (`StorageNodeRecord.failure_domain`).
 
 Hot path: `_Step.survey`, for a range at rest. Guarded by tests/storage/ranges/bench_map.py.
 """
@@ -199,7 +200,9 @@ class _Step:
             if node.name in self._live and not node.is_draining:
                 self._usable[node.region].append(node.name)
         self._with_hosts = {  # the regions that have more than one
-            region for region, names in self._usable.items() if len({current.nodes[name].host for name in names}) > 1
+            region
+            for region, names in self._usable.items()
+            if len({current.nodes[name].failure_domain for name in names}) > 1
         }
         self._ranges = [*current.ranges] or [KeyRange(FIRST_KEY, END_KEY, ())]
         self._weights: list[int] = []
@@ -370,7 +373,9 @@ class _Step:
 
     def _has_room(self, node: str, size_bytes: int) -> bool:
         report = self._reports[node]
-        return report.disk_free_bytes - size_bytes >= RESERVED_SHARE * report.disk_total_bytes
+        # Ranges must move away well before writes stop at the reserve.
+        kept_bytes = RESERVED_SHARE * report.disk_total_bytes + report.reserve_bytes * 5 // 4
+        return report.disk_free_bytes - size_bytes >= kept_bytes
 
     def _is_sound(self, replica: RangeReplica, key_range: KeyRange) -> bool:
         """Check whether the node has just confirmed a current copy that can follow the journal after a crash."""
@@ -410,7 +415,7 @@ class _Step:
     def _only_host(self, key_range: KeyRange, region: str, source: str = "") -> str | None:
         """Return the host of the replicas that stay in the region, without `source`, or None unless there is one."""
         staying = _staying(key_range, self._usable[region])
-        hosts = {self._map.nodes[each.node].host for each in staying if each.node != source}
+        hosts = {self._map.nodes[each.node].failure_domain for each in staying if each.node != source}
         return hosts.pop() if len(hosts) == 1 else None
 
     def _target(
@@ -442,8 +447,8 @@ class _Step:
             and self._has_room(name, size * (2 + self._building[name]))  # a copy is compacted after it has arrived
         ]
         host, nodes = self._only_host(key_range, region, source), self._map.nodes
-        apart = [name for name in able if nodes[name].host != host]
-        if apart or must_spread or (source and nodes[source].host != host):
+        apart = [name for name in able if nodes[name].failure_domain != host]
+        if apart or must_spread or (source and nodes[source].failure_domain != host):
             able = apart
         name = min(able, key=rank or self._fill, default=None)
         return name if name is not None and self._building[name] < BUILDING_MAX else None

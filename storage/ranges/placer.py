@@ -12,6 +12,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Generator
 from contextlib import suppress
+from itertools import pairwise
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
@@ -19,15 +20,18 @@ import msgspec
 from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
+from journal.raft.free_space import UNLIMITED
 from storage.catalog.objects import Table
 from storage.encoding import keys
-from storage.encoding.bounds import ALL_KEYS
+from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.mvcc.logical_sizes import finish
 from storage.ranges.load import WRITES_PER_READ, LoadHistory
 from storage.ranges.placement import Copies, PlacementLimits, next_map
 from storage.ranges.range_map import (
     DURABLE_EVENTS_MIN,
     DURABLE_KEY,
+    END_KEY,
+    FIRST_KEY,
     NODE_PREFIX,
     RANGE_PREFIX,
     KeyRange,
@@ -36,6 +40,7 @@ from storage.ranges.range_map import (
     StorageNodeRecord,
     range_name,
 )
+from storage.ranges.range_sizes import dividing_keys
 from storage.ranges.read_requests import OVERVIEW, REPORT
 from storage.ranges.reports import (
     NodeOverview,
@@ -75,6 +80,9 @@ class Placer:
         view: This member's storage view, which has the range map.
         propose: Submits a transaction, and passes its verdict to the callback.
         leads: Checks whether this member is the leader.
+
+    Attributes:
+        table_bytes: The logical size of all tables at the last `overview` that had each range's, or None.
     """
 
     def __init__(
@@ -86,6 +94,7 @@ class Placer:
         leads: Callable[[], bool],
         limits: PlacementLimits,
     ) -> None:
+        self.table_bytes: int | None = None
         self._endpoint = endpoint
         self._view = view
         self._propose = propose
@@ -157,7 +166,7 @@ class Placer:
     async def forget(self, name: str) -> str:
         """Remove a storage node that will not return, if the map has it. Return the reason for a failure, or ""."""
         current = self._map()
-        if self._view.bounds != ALL_KEYS:
+        if self._view.bounds != ALL_KEYS and (current.ranges_of(name) or current.nodes.keys() == {name}):
             return f"{name} may have the only copy of a range; send the request to a member that has the tables"
         if name not in current.nodes:
             return ""
@@ -169,6 +178,11 @@ class Placer:
         writes = _difference(current, RangeMap(ranges, nodes)) if nodes else _removal(current)
         verdict = await self._commit(writes, self._view.snapshot, (DURABLE_KEY,))
         return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
+
+    def room_bytes(self) -> int:
+        """Return the least room beyond `StorageReport.reserve_bytes`, among the nodes that have that and a replica."""
+        reports = [each for name, each in self._reports.items() if each.replicas and self._is_reachable(name)]
+        return min((it.disk_free_bytes - it.reserve_bytes for it in reports if it.reserve_bytes), default=UNLIMITED)
 
     def overview(self) -> Overview:
         """Return the range map together with what the storage nodes last reported. It takes about 5 µs a replica."""
@@ -196,11 +210,13 @@ class Placer:
         copies, newest = Copies(), max((each.map_position for each in reports.values()), default=0)
         yield from copies.add(reports)
         names = _relation_names(self._view.catalogs) if current.ranges else {}
-        ranges = []
+        ranges, sizes = [], {}
         for each in current.ranges:
             replicas = []
             for replica in each.replicas:
                 copy, exact = copies.covering(replica.node, each), copies.exact(replica.node, each)
+                if exact is not None and exact.is_current:
+                    sizes[each.low] = exact.table_bytes
                 state: str = "leaving" if replica.is_leaving else replica.state
                 behind = None if copy is None else max(newest - copy.position, 0)
                 state = state if replica.node in reports else "unreachable"
@@ -210,6 +226,8 @@ class Placer:
                 RangeOverview(each.name, names.get(each.low[:6].ljust(6, b"\0"), ""), copies.size_bytes(each), replicas)
             )
             yield
+        if len(sizes) == len(ranges) > 0:
+            self.table_bytes = sum(sizes.values())
         return Overview(ranges, nodes, current.durable_position, self._limits.range_replicas)
 
     def nodes_overview(self) -> list[NodeOverview]:
@@ -234,6 +252,7 @@ class Placer:
                     disk_free_bytes=report.disk_free_bytes if report else None,
                     disk_total_bytes=report.disk_total_bytes if report else None,
                     load=load if report else None,
+                    zone=node.failure_domain,
                 )
             )
         return nodes
@@ -295,7 +314,7 @@ class Placer:
         if lost and self._history.seconds < min(SILENT_SECONDS, lost_seconds):
             return POLL_SECONDS  # this member may have been the one that was cut off, or there may have been no quorum
         began = self._monotonic()
-        wanted = await self._paced(next_map(current, reports, lost, self._limits, self._history))
+        wanted = await self._paced(next_map(self._divided(current), reports, lost, self._limits, self._history))
         pause_seconds = min(PAUSE_FACTOR * (self._monotonic() - began), PAUSE_SECONDS_MAX)
         writes = _difference(current, wanted)
         if wanted.durable_position >= current.durable_position + DURABLE_EVENTS_MIN:
@@ -305,6 +324,14 @@ class Placer:
                 logger.info("range %s: %s", range_name(low), _described(each))
         is_busy = bool(writes) or any(one.state == "building" for each in current.placements() for one in each)
         return max(BUSY_POLL_SECONDS if is_busy else POLL_SECONDS, pause_seconds)
+
+    def _divided(self, current: RangeMap) -> RangeMap:
+        """Give a map without ranges its first ones, so that no storage node needs room for all tables."""
+        if current.ranges or not current.nodes or self._view.bounds != ALL_KEYS:
+            return current
+        edges = dividing_keys(self._view, Bounds(FIRST_KEY, END_KEY), self._limits.range_bytes_max // 2)
+        ranges = [KeyRange(low, high, ()) for low, high in pairwise([FIRST_KEY, *edges, END_KEY])]
+        return RangeMap(ranges, [*current.nodes.values()], current.durable_position) if edges else current
 
     async def _commit(self, writes: list[Write], snapshot: int, locked: tuple[bytes, ...]) -> Verdict:
         written = {key for key, _, _ in writes}

@@ -93,6 +93,7 @@ class StorageNodeRecord(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         is_draining: Whether an operator has asked for all its replicas to be moved to other nodes.
         record_format: The node's `RECORD_FORMAT`, or 0 from a release that did not store it.
+        zone: Its availability zone, or "" if its host is a zone of its own.
     """
 
     name: str
@@ -101,6 +102,12 @@ class StorageNodeRecord(msgspec.Struct, array_like=True, frozen=True):
     port: int
     is_draining: bool = False
     record_format: int = 0
+    zone: str = ""
+
+    @property
+    def failure_domain(self) -> str:
+        """Return a name that the nodes have in common which may fail together."""
+        return self.zone or self.host
 
 
 _low = attrgetter("low")

@@ -11,7 +11,11 @@ import heapq
 from collections.abc import Generator, Iterator
 
 from storage import steps
+from storage.catalog.databases import Catalogs
+from storage.catalog.objects import Table
+from storage.encoding.bounds import Bounds
 from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, stored_under
+from storage.mvcc.logical_sizes import prefixes_of
 from storage.view import StorageView
 
 KEYS_PER_STEP = 1500
@@ -20,6 +24,24 @@ KEYS_PER_STEP = 1500
 def size_bytes(view: StorageView) -> int:
     """Return the approximate size of a view's rows and index entries, including old versions. Reads no keys."""
     return sum(view.sizes.version_bytes().values()) + sum(size for _, size in _archive_files(view))
+
+
+def live_prefixes(catalogs: Catalogs) -> set[bytes]:
+    """Return the key prefixes of all tables and indexes that have not been dropped."""
+    tables = [(each, table) for each in catalogs.by_database.values() for table in each.all_of(Table)]
+    return {prefix for catalog, table in tables for prefix in prefixes_of(catalog, table)}
+
+
+def dividing_keys(view: StorageView, bounds: Bounds, part_bytes: int) -> list[bytes]:
+    """Return keys within `bounds` that divide a view into parts of about this size, or of one file. Reads no keys."""
+    files = sorted((each["start_key"][:-VERSION_LENGTH], each["size"]) for each in view.written_database().live_files())
+    expansion = size_bytes(view) / max(sum(size for _, size in files), 1)
+    found, below = {}, 0.0
+    for key, size in files:
+        if bounds.low < key < bounds.high and below >= part_bytes:
+            found[key], below = True, 0.0
+        below += size * expansion
+    return [*found]
 
 
 def _archive_files(view: StorageView) -> list[tuple[bytes, int]]:

@@ -61,7 +61,7 @@ async def obtain_files(client: JournalClient, range_map: RangeMap, bounds: Bound
     first = skipped % max(len(sources), 1)
     for peer in sources[first:] + sources[:first]:
         if is_busy and peer.name not in range_map.nodes:
-            continue  # waiting is cheaper than copying all tables from a member
+            continue  # waiting is cheaper than an export by a member
         try:
             channel = await client.endpoint.connect(peer)
         except OSError as error:

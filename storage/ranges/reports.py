@@ -16,6 +16,7 @@ class ReplicaReport(msgspec.Struct, array_like=True, frozen=True, gc=False):
         middle_key: A key that divides the range into halves of similar size. It is empty until the range is larger than
             `range_bytes_max`, and if the range cannot be divided.
         reads_per_second, writes_per_second, load_key: The rates and `dividing_key` of `storage.ranges.load.LoadMeter`.
+        table_bytes: The part of `size_bytes` that is neither archived nor in a dropped table or index.
     """
 
     low: bytes
@@ -28,6 +29,7 @@ class ReplicaReport(msgspec.Struct, array_like=True, frozen=True, gc=False):
     reads_per_second: float = 0.0
     writes_per_second: float = 0.0
     load_key: bytes | None = None
+    table_bytes: int = 0
 
 
 class StorageReport(msgspec.Struct, array_like=True, frozen=True):
@@ -37,6 +39,7 @@ class StorageReport(msgspec.Struct, array_like=True, frozen=True):
         map_position: The position of the last event that the node has applied to its range map.
         replicas: Its copies. While a range is being split, this may include the whole range instead of its halves.
         has_feed: Whether it is in contact with a member that has a quorum. Otherwise its copies are falling behind.
+        reserve_bytes: See `StorageLimits`.
     """
 
     map_position: int
@@ -44,6 +47,7 @@ class StorageReport(msgspec.Struct, array_like=True, frozen=True):
     disk_free_bytes: int
     replicas: tuple[ReplicaReport, ...]
     has_feed: bool = True
+    reserve_bytes: int = 0
 
 
 class ReplicaOverview(msgspec.Struct, gc=False):
@@ -60,6 +64,11 @@ class ReplicaOverview(msgspec.Struct, gc=False):
     events_behind: int | None
     reads_per_second: float | None = None
     writes_per_second: float | None = None
+
+    @property
+    def serves(self) -> bool:
+        """Check whether the map sends reads to it, and its node has confirmed that it has a copy."""
+        return self.state in ("serving", "leaving") and self.events_behind is not None
 
 
 class RangeOverview(msgspec.Struct):
@@ -90,6 +99,7 @@ class NodeOverview(msgspec.Struct, kw_only=True):
     disk_free_bytes: int | None
     disk_total_bytes: int | None
     load: float | None = None
+    zone: str = ""
 
 
 class Overview(msgspec.Struct):

@@ -92,11 +92,13 @@ class StorageLimits(NamedTuple):
         cache_bytes: For all ranges together: half for RocksDB's blocks, and half for rows and pages. Memtables take up
             to another quarter.
         retention_us: How long old versions are kept, or 0 to keep them forever.
+        reserve_bytes: On a shared disk, the free space at which the leader refuses new rows, or else 0.
     """
 
     cache_bytes: int = 64 << 20
     range_bytes_max: int = 1 << 30
     retention_us: int = 0
+    reserve_bytes: int = 0
 
 
 class _Replica:
@@ -165,6 +167,7 @@ class StorageNode:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._holds: dict[Hashable, int] = {}
         self._horizon = 0
+        self._prefixes: tuple[object, set[bytes]] = None, set()  # catalogs, and their `live_prefixes`
         self._ticked_at = client.environment.clock.monotonic()
         self._changed = asyncio.Event()
         self._edges: list[bytes] = []
@@ -241,16 +244,21 @@ class StorageNode:
     @property
     def room_bytes(self) -> int:
         """Return how much more the disk can take before its reserve, once the memtables have been written."""
-        return max(room_bytes(self._files.folder) - sum(view.files.memtable_bytes for view in self._replicas), 0)
+        room = room_bytes(self._files.folder) - sum(view.files.memtable_bytes for view in self._replicas)
+        shared = self._limits.reserve_bytes
+        return max(room - shared, min(room, shared // 8), 0)  # gateways must still pass deletions on to the leader
 
     def report(self) -> StorageReport:
         """Describe the node's copies, and start searching for the middle key of any that is too large."""
         reports = []
+        if self._prefixes[0] is not (catalogs := self._system_view.catalogs):
+            self._prefixes = catalogs, range_sizes.live_prefixes(catalogs)
         for view, replica in [*self._replicas.items()]:
             if replica.is_outdated:
                 continue
             try:
                 size, load_key = range_sizes.size_bytes(view), replica.load.dividing_key(view)
+                live = sum(count for prefix, count in view.sizes.version_bytes().items() if prefix in self._prefixes[1])
             except NodeFatal as error:
                 self._on_error(view, error)
                 continue
@@ -263,10 +271,12 @@ class StorageNode:
             durable = replica.durable_position if replica.is_checked else 0
             low, high = view.bounds
             load = replica.load.reads_per_second, replica.load.writes_per_second, load_key
-            reports.append(ReplicaReport(low, high, position, durable, replica.is_current, size, middle, *load))
+            reports.append(ReplicaReport(low, high, position, durable, replica.is_current, size, middle, *load, live))
         total, _, free = shutil.disk_usage(self._files.folder)
         position, has_feed = self._system_view.frontier.position, self._client.has_quorum
-        return StorageReport(position, total, free, tuple(reports), has_feed)
+        if reserve_bytes := self._limits.reserve_bytes:
+            free = max(free - sum(view.files.memtable_bytes for view in self._replicas), 0)
+        return StorageReport(position, total, free, tuple(reports), has_feed, reserve_bytes)
 
     def _served(self) -> list[Bounds]:
         """Return the ranges that the map gives to this node, and that a current view covers."""

@@ -3,8 +3,10 @@
     BORROW(bounds) ──▶ checkpoint (hard links) ──▶ NEXT_PIECE … ──▶ files, each with its hash ──▶ RETURN
 
 The receiver asks for each piece, and has at most `PIECES_IN_FLIGHT` requests open. The lender reads pieces as paced
-background work. The copy has all keys of the lender's view, which may be more than were asked for, and is at the
-position that the view had when the checkpoint was made. The files are handled like those of a base snapshot
+background work. The copy is at the position that the view had when the checkpoint was made. It has all keys of the
+lender's view, except that a member sends only the requested ones if those are a range of several.
+
+The files are handled like those of a base snapshot
 (`journal.feeds.base_transfer`), but always on the host's disk, because that is where RocksDB keeps them.
 """
 
@@ -15,22 +17,30 @@ import errno
 import logging
 import shutil
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
+from itertools import chain
 from pathlib import Path
+
+from rocksdict import WriteBatch
 
 from journal.channel import Channel, Endpoint, Reply
 from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.feeds.base_transfer import BasePiece, BaseWriter, read_base
 from journal.runtime.host import SystemDisk
 from journal.runtime.lifecycle import Lifetime
-from storage.base_snapshot import link_files
-from storage.encoding.bounds import Bounds
+from storage import steps
+from storage.base_snapshot import CACHE_BYTES, link_files
+from storage.encoding.bounds import ALL_KEYS, Bounds
+from storage.encoding.versions import SENTINEL, stored_between, write_batch
+from storage.ranges.range_map import END_KEY, FIRST_KEY, read_nodes
 from storage.ranges.read_requests import BORROW, NEXT_PIECE, RETURN, Offer
-from storage.view import StorageView
+from storage.view import WRITE_BUFFER_BYTES, StorageView
+from storage.view_files import ViewFiles, new_block_cache
 
 LENT_MAX = 4
+KEYS_PER_STEP = 1000
 PIECES_IN_FLIGHT = 16
 IDLE_SECONDS_MAX = 60.0
 """A checkpoint from which no piece is requested for this long is deleted."""
@@ -100,7 +110,7 @@ class RangeLender:
             reply(Offer(refusal=f"is already sending {LENT_MAX} ranges", is_busy=True))
         else:
             number = self._count = self._count + 1
-            self._tasks[number] = asyncio.ensure_future(self._lend(channel, number, view, reply))
+            self._tasks[number] = asyncio.ensure_future(self._lend(channel, number, view, bounds, reply))
             self._tasks[number].add_done_callback(lambda _: self._tasks.pop(number))
 
     def _next_piece(self, channel: Channel, number: int, reply: Reply) -> None:
@@ -116,7 +126,7 @@ class RangeLender:
             loan.is_returned = True
             loan.changed.set()
 
-    async def _lend(self, channel: Channel, number: int, view: StorageView, reply: Reply) -> None:
+    async def _lend(self, channel: Channel, number: int, view: StorageView, bounds: Bounds, reply: Reply) -> None:
         loan = self._loans[channel, number] = _Loan()
         loan.requests.append(reply)
         path, on_closed = self._folder / str(number), partial(self._end, number=number)
@@ -124,7 +134,12 @@ class RangeLender:
         pieces = read_base(SystemDisk(), str(path))
         try:
             self._folder.mkdir(exist_ok=True)
-            await link_files(view, path)
+            # A member that does not know the storage nodes yet may have indexes to derive, which need whole tables.
+            is_part = view.bounds == ALL_KEYS and not bounds.covers(Bounds(FIRST_KEY, END_KEY))
+            if is_part and read_nodes(view.store, view.snapshot):
+                await self._export(view, bounds, path)
+            else:
+                await link_files(view, path)
             loan.requests.popleft()(Offer(number, sum(file.stat().st_size for file in path.iterdir())))
             while not (loan.is_returned or channel.is_closed):
                 if loan.requests:
@@ -144,6 +159,35 @@ class RangeLender:
                 unanswered(None)
             pieces.close()
             shutil.rmtree(path, ignore_errors=True)
+
+    async def _export(self, view: StorageView, bounds: Bounds, path: Path) -> None:
+        """Make `path` a closed view whose files have only these keys. A compaction would read all the others too."""
+        links = path.with_suffix(".links")
+        try:
+            await link_files(view, links)
+            with (
+                closing(StorageView(links, cache_bytes=CACHE_BYTES, defers_moves=True)) as source,
+                closing(ViewFiles(path, new_block_cache(CACHE_BYTES), WRITE_BUFFER_BYTES)) as target,
+            ):
+                for _ in _copy_range(source, bounds, target):
+                    require_room(path, target.memtable_bytes)
+                    await background_turn(self._lifetime)
+        finally:
+            shutil.rmtree(links, ignore_errors=True)
+
+
+def _copy_range(source: StorageView, bounds: Bounds, target: ViewFiles) -> Iterator[None]:
+    database = source.written_database()
+    database.set_options({"disable_auto_compactions": "true"})
+    yield from source.trim(*bounds)
+    stored = chain(stored_between(database, b"", SENTINEL), database.items(from_key=SENTINEL))
+    for pairs in steps.split(stored, KEYS_PER_STEP):
+        batch = WriteBatch(raw_mode=True)
+        for key, value in pairs:
+            batch.put(key, value)
+        write_batch(target.database, batch)
+        yield
+    target.flush(wait=True)
 
 
 async def background_turn(lifetime: Lifetime) -> None:

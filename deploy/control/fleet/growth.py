@@ -1,4 +1,4 @@
-"""Commits what `scaling` decides for the clusters of which this host is the steward, and updates their range maps.
+"""Commits what `scaling` and `conversion` decide for the clusters of which this host is the steward.
 
 The placement is the only memory of this work. A storage node registers itself in the range map. The steward drains it
 there when the placement says that it leaves, and removes it when the placement no longer has it.
@@ -8,19 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections import Counter
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
+from deploy.control.fleet import conversion
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.placement import Capacity
 from deploy.control.fleet.repair import Repair
-from deploy.control.fleet.scaling import SIZE_MARGIN, Conditions, Scaler, sessions_to_shed, storage_count
+from deploy.control.fleet.scaling import GATEWAYS_MIN, SIZE_MARGIN, Conditions, Scaler, sessions_to_shed, storage_count
 from deploy.control.fleet.state import Node, Placement, Row
 from deploy.control.fleet.tasks import Tasks, log_failure
-from deploy.control.service.channel import NodeLoad
+from deploy.control.service.channel import NodeLoad, StorageState
 from deploy.control.service.clusters import DATA_NAME, ClusterStore
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
@@ -34,7 +38,11 @@ SHED_SECONDS = 6.0
 
 
 class Growth:
-    """The scaling loop of one host. It makes one change at a time."""
+    """The scaling loop of one host. It makes one change at a time.
+
+    Attributes:
+        obstacles: Why running clusters that are large enough are not converted, by placement.
+    """
 
     def __init__(
         self,
@@ -47,6 +55,8 @@ class Growth:
         repair: Repair,
         loads: Loads,
     ) -> None:
+        self.obstacles: dict[str, str] = {}
+        self._active_at: dict[Node, float] = {}  # of the members of clusters that are converting
         self._settings = settings
         self._control = control
         self._state = control.state
@@ -71,26 +81,33 @@ class Growth:
                     self._supervisor.send(node.identifier, order)
 
     def _find_grown(self, _: Sequence[Row]) -> None:
-        self._grown = [each for each in self._state.placements.values() if each.extras]
+        self._grown = [each for each in self._state.placements.values() if each.extras or each.layout != "full"]
 
     async def _check(self) -> None:
         running = filter(None, map(self._store.get, self._loads.by_host[self._links.name]))
+        now, converting = time.monotonic(), [each for each in self._grown if each.layout == "converting"]
+        self._active_at = {
+            node: now if self._loads.of(node).active_count else self._active_at.get(node, now)
+            for each in converting
+            for node in each.nodes
+        }
         earlier, self._scalers, unsettled = self._scalers, {}, set()
         for key in {record.placement for record in running} | {each.key for each in self._grown}:
             placement = self._state.placements.get(key)
             if placement is None or self._repair.is_paused or (member := self._repair.steward(placement)) is None:
                 continue
             load = self._loads.of(member)
-            if not self._is_settled(placement, load):
+            if not self._is_settled(placement, load) and self._supervisor.refusal(member.identifier) is None:
                 unsettled.add(member.identifier)
-            if load.is_ready:
-                slots = [slot for slot in dict.fromkeys(placement.slots) if slot.role == "full"]
+            if load.is_current:
+                slots = placement.slots_of("full")
                 self._scalers[key] = earlier.get(key) or [Scaler(self._settings, slot) for slot in slots]
                 try:
                     await self._scale(placement, load)
                     await self._update_map(key, member, load)
                 except Exception as error:  # the other clusters go on
                     log_failure(f"scale cluster {key}", error)
+        self.obstacles = {key: why for key, why in self.obstacles.items() if why and key in self._scalers}
         for identifier, task in list(self._holds.items()):
             if identifier not in unsettled or task.done():
                 self._holds.pop(identifier).cancel()
@@ -98,14 +115,30 @@ class Growth:
             self._holds[identifier] = self._tasks.spawn(self._keep_awake(identifier))
 
     def _is_settled(self, placement: Placement, load: NodeLoad) -> bool:
-        """Check whether a cluster may sleep. It shrinks first, because a gateway needs a quorum to end its lease."""
+        """Check whether a cluster may sleep. It first gives up the nodes that it would not need on waking."""
         for node in placement.extras:
             is_unwanted = node.host in self._repair.lost or self._state.hosts[node.host].is_draining
-            if is_unwanted or (node.slot.role, node.state) != ("storage", "member"):
+            if is_unwanted or node.state != "member":
                 return False
-        if placement.extras and load.is_ready and not storage_count(self._settings, SIZE_MARGIN * load.size_bytes):
+        if placement.layout == "converting" or not load.storage.keys() <= {node.name for node in placement.extras}:
             return False
-        return load.storage.keys() <= {node.name for node in placement.extras}
+        counts = [sum(node.slot == slot for node in placement.extras) for slot in placement.slots_of("gateway")]
+        if placement.layout == "ranged":
+            up = [node for node in placement.extras if node.slot.role == "storage" and self._links.is_up(node.host)]
+            is_complete = all(load.storage.get(node.name, StorageState()).is_complete for node in up)
+            return all(0 < count <= GATEWAYS_MIN for count in counts) and (is_complete or not load.is_current)
+        if any(counts) or not (placement.extras and load.is_current):
+            return not any(counts)
+        size_max = self._full_bytes_max(placement, Capacity.of(self._state, self._links))
+        return storage_count(self._settings, SIZE_MARGIN * load.size_bytes, size_max) > 0
+
+    def _full_bytes_max(self, placement: Placement, capacity: Capacity) -> float:
+        size_max, accounts = conversion.full_bytes_max(placement, capacity), self._store.accounts
+        if size_max == math.inf or not (self._settings.gateways_max and self._settings.storage_nodes_max):
+            return math.inf
+        account = self._state.clusters[placement.key].account
+        # An account that shares the hosts would reach its limit on a member's size first (`metering`).
+        return max(accounts.share(account, int(size_max)) / 2, 1) if accounts.is_limited(account) else size_max
 
     async def _keep_awake(self, identifier: str) -> None:
         async with self._supervisor.awake(identifier):
@@ -116,7 +149,6 @@ class Growth:
         return Conditions(
             time.monotonic(),
             Capacity.of(self._state, links, self._repair.lost),
-            {name: each.free_bytes for name, each in links.present.items() if links.is_up(name)},
             {name: sum(load.busy for load in loads.values()) for name, loads in self._loads.by_host.items()},
             Counter(node.host for node in extras if (node.slot.role, node.state) == ("storage", "joining")),
             self._loads.of,
@@ -124,8 +156,18 @@ class Growth:
 
     async def _scale(self, old: Placement, load: NodeLoad) -> None:
         key, new, state, conditions = old.key, old, self._state, self._conditions()
+        size_max = self._full_bytes_max(old, capacity := conditions.capacity)
+        if new.layout == "full" and not load.has_tables:  # a recovered state may be from before the conversion
+            new = replace(new, layout="converting")
         for scaler in self._scalers[key]:
-            new = scaler.step(new, load, conditions)
+            new = scaler.step(new, load, conditions, size_max)
+        is_due = new.layout == "converting" or (new.layout == "full" and load.size_bytes >= size_max)
+        self.obstacles[key] = conversion.obstacle(new, load, capacity) if is_due else ""
+        if new.layout == "converting":
+            idle = [node for node, at in self._active_at.items() if conditions.now - at > self._settings.shrink_seconds]
+            new = conversion.next_placement(new, capacity, self._loads.of, idle)
+        elif is_due and not self.obstacles[key]:
+            new = replace(new, layout="converting")
         if new == old:
             return
 
@@ -135,7 +177,7 @@ class Growth:
         await self._control.change(lambda: {("placement", key): new} if is_valid() else {})
         if state.placements.get(key) == new:
             nodes = ", ".join(f"{node.slot.role} on {node.host} ({node.state})" for node in new.extras)
-            logger.info("cluster %s: scaled to %s", key, nodes or "its members alone")
+            logger.info("cluster %s: scaled to %s; its layout is %s", key, nodes or "its members alone", new.layout)
             await self._control.spread()  # a leaving gateway counts as unused only when no host sends it clients
 
     async def _update_map(self, key: str, member: Node, load: NodeLoad) -> None:
@@ -144,10 +186,12 @@ class Growth:
                 return []
             states = {node.name: node.state for node in placement.extras}
             has_target = any(states.get(name) == "member" for name in load.storage)
+            # One that still runs would register again. Without tables, the placer must first replace its replicas.
+            gone = {name for name, each in load.storage.items() if name not in states and not each.is_reachable}
             return [
                 DrainOrder(name, is_gone=name not in states)
                 for name, each in load.storage.items()
-                if (name not in states and not each.is_reachable)  # one that still runs would register again
+                if (name in gone and (placement.layout == "full" or not each.replica_count))
                 or (states.get(name) == "leaving" and has_target and not each.is_draining)
             ]
 

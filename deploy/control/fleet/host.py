@@ -34,6 +34,7 @@ from deploy.control.fleet.registry import MEMBERS, Registry
 from deploy.control.fleet.relay import Relay
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
+from deploy.control.fleet.scaling import lacks_replicas
 from deploy.control.fleet.set_aside import SetAside
 from deploy.control.fleet.state import Changes, Host, State
 from deploy.control.fleet.state_backup import StateBackup
@@ -49,7 +50,7 @@ from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
-from deploy.control.service.metering import Metering
+from deploy.control.service.metering import DISK_COPIES, Metering
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.operations import Records
@@ -134,10 +135,10 @@ class FleetHost:
         self._rotation = KeyRotation(settings.directory, control, links, tasks, self._is_system_steward)
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle, trust)
         orders = MemberOrders(state, links, store)
-        self._repair = Repair(settings, control, links, tasks, store, supervisor, orders)
+        self._repair = Repair(settings, control, links, tasks, store, supervisor, orders, self.metering.file_bytes)
         self._comparison = Comparison(state, links, tasks, store, supervisor)
         self._set_aside = SetAside(state, links, tasks, store, supervisor)
-        loads = Loads(links, tasks, supervisor)
+        loads = self._loads = Loads(links, tasks, supervisor)
         monitor = FleetMonitor(
             store,
             supervisor,
@@ -160,7 +161,7 @@ class FleetHost:
         self.backup_scope: BackupScope = self._state_backup
         self.override: Override = self._registry.override
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
-        Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
+        self._growth = Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
         relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, trust.contexts[1])
         self.destinations: Destinations = relay
         handlers = {LINK: trust.guard(links.endpoint.admit), RELAY: trust.guard(relay.serve)}
@@ -247,7 +248,8 @@ class FleetHost:
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
         self._announce_failures()
         total, _, free = shutil.disk_usage(self._settings.directory)
-        self._links.announce(free_bytes=2 ** free.bit_length() // 2, reserve_bytes=default_reserve_bytes(total))
+        free -= free % 2 ** max(free.bit_length() - 4, 0)
+        self._links.announce(free_bytes=free, total_bytes=total, reserve_bytes=default_reserve_bytes(total))
         if self._links.is_removed:
             raise Unavailable(f"this host {REMOVED}. {JOIN_HINT}")
         if self._state.version:
@@ -315,6 +317,10 @@ class FleetHost:
             )
         if crashing := self._supervisor.crashing:
             keys.append(f"{len(crashing)} node(s) keep crashing while they serve clients, such as {min(crashing)}")
+        if stuck := self._growth.obstacles:
+            keys.append(
+                f"{len(stuck)} cluster(s) cannot outgrow their hosts, such as {min(stuck)}: {stuck[min(stuck)]}"
+            )
         if self._state_backup.error:
             keys.append(f"the backup of the fleet's state has failed: {self._state_backup.error}")
         return self._maintenance.warnings + keys + restoration.warnings(self._store) + self.metering.warnings()
@@ -401,14 +407,17 @@ class FleetHost:
             None, [drain_obstacle(state, name) for name, each in state.hosts.items() if each.is_draining]
         )
         problems += restoration.problems(state)
-        degraded, moving, outdated = [], [], []
+        degraded, exposed, moving, outdated = [], [], [], []
         releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
         for key, placement in state.placements.items():
             if key != SYSTEM and (key in excused or not state.clusters[key].takes_clients):
                 continue
-            planned = plan(placement, capacity) if placement.standby_slots else placement
+            size_bytes = DISK_COPIES * self._store.accounts.size(key).size_bytes * (placement.layout == "full")
+            planned = plan(placement, capacity, size_bytes) if placement.standby_slots else placement
             if sum(links.can_run(node.host, placement) for node in placement.voters) < len(placement.slots):
                 degraded.append(key)
+            elif lacks_replicas(placement, links.is_up, self._loads.of):
+                exposed.append(key)
             elif any(node.state != "member" for node in planned.nodes) or any(
                 state.hosts[node.host].is_draining for node in placement.all_nodes
             ):
@@ -417,6 +426,7 @@ class FleetHost:
                 outdated.append(key)  # the next upgrade must wait, or the cluster would skip a release
         for keys, what in (
             (degraded, "fewer than three voters are up"),
+            (exposed, "some range is not in two zones"),
             (moving, "members have yet to move"),
             (outdated, "the new release has yet to run"),
         ):

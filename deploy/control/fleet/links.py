@@ -58,8 +58,10 @@ class Presence(msgspec.Struct, frozen=True):
         locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
         is_outdated: It cannot store the state or the access keys, so its nodes would miss revocations.
         hears: The hosts that it is connected to.
-        free_bytes: Its free disk space, rounded down to a power of two so that it rarely changes.
+        free_bytes: Its free disk space, rounded down to four binary digits so that it rarely changes.
         reserve_bytes: The free disk space at which its tenants' writes stop.
+        total_bytes: The size of its disk, or 0 if unknown.
+        evicted: The placement whose member should move away because the disk is filling, or "".
     """
 
     name: str
@@ -80,6 +82,8 @@ class Presence(msgspec.Struct, frozen=True):
     damaged: frozenset[str] = frozenset()
     saved_version: int | None = None
     crashing: frozenset[str] = frozenset()
+    total_bytes: int = 0
+    evicted: str = ""
 
     @property
     def has_space(self) -> bool:

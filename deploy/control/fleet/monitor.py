@@ -14,6 +14,7 @@ import msgspec
 
 from deploy.control.fleet.links import Body, Links, Result, Unavailable
 from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.scaling import lacks_replicas
 from deploy.control.fleet.state import Host, Node, Placement, State
 from deploy.control.service.backups import Backup
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore
@@ -119,9 +120,10 @@ class FleetMonitor(Monitor):
         return found
 
     async def cluster_report(self, peers: list[Cluster]) -> NodeReport:
-        """Return the report of a member of the first of these peer clusters that has a working one."""
+        """Return the report of a SQL node of the first of these peer clusters that has a working one."""
         if placement := self._state.placements.get(peers[0].placement):
-            nodes = [node for each in peers for node in placement.voters if node.identifier == each.identifier]
+            able = [node for node in (*placement.voters, *placement.extras) if node.runs_sql]
+            nodes = [node for each in peers for node in able if node.slot.cluster == each.identifier]
             if node := next((each for each in nodes if self._links.can_run(each.host, placement)), None):
                 report = await self._ask(node.host, _NODE_REPORT, node.identifier, NODE_SECONDS_MAX + PING_SECONDS_MAX)
                 return report or NodeReport(problem=f"its host in {node.slot.region} does not respond")
@@ -185,7 +187,7 @@ class FleetMonitor(Monitor):
                 "name": node.name,
                 "region": node.slot.region,
                 "host": node.host if is_operator else "",
-                "role": "standby" if node.is_standby else node.slot.role,
+                "role": node.label,
                 "state": self._node_state(node, placement),
                 "connections": self._loads.of(node).client_count,
                 "busy": self._loads.of(node).busy,
@@ -213,4 +215,5 @@ class FleetMonitor(Monitor):
             self._links.can_run(node.host, placement) and placement.key not in self._links.present[node.host].locked
             for node in voters
         )
-        return "unavailable" if 2 * count <= len(voters) else "degraded" if count < len(placement.slots) else "healthy"
+        is_degraded = count < len(placement.slots) or lacks_replicas(placement, self._links.is_up, self._loads.of)
+        return "unavailable" if 2 * count <= len(voters) else "degraded" if is_degraded else "healthy"

@@ -321,6 +321,8 @@ class LocalNodes:
         else:
             names = [membership.own.name, membership.own.host.partition("@")[0]]
             credentials = self._trust.key.node_credentials(membership.journal, names, hosts.values())
+        if old is not None and old.membership is not None and old.membership.is_ranged:
+            membership = replace(membership, is_ranged=True)  # a recovered state may be from before the conversion
         new = replace(new, membership=replace(membership, credentials=credentials, issuers=issuers))
         if old is not None and new.status == "CREATING":  # this host makes the copy, and knows first how it ended
             new = replace(new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since)
@@ -334,6 +336,8 @@ class LocalNodes:
         was_alone = old is not None and old.membership is not None and len(old.membership.members) == 1
         if is_single or (was_alone and membership.is_founder and len(membership.members) > 2):
             await self._supervisor.restart(new.identifier)  # it runs as a single node
+        elif old and old.membership and old.membership.roles != membership.roles:
+            self._tasks.spawn(self._supervisor.restart(new.identifier))  # no revocation waits for its sessions
         self._lifecycle.follow(old, new)
 
     def _record(self, placement: Placement, node: Node) -> Cluster:
@@ -354,6 +358,7 @@ class LocalNodes:
             tuple([member_setting(placement, each, hosts[each.host]) for each in voters]),
             conflict_window_seconds=placement.conflict_window_seconds,
             peers=tuple([PeerCluster(each.identifier, each.region, each.policy) for each in group if each != cluster]),
+            is_ranged=not node.has_tables if node.slot.role == "full" else placement.layout != "full",
         )
         # The node in charge of jobs delivers the streams of all regions.
         cluster = replace(
@@ -366,9 +371,13 @@ class LocalNodes:
 
 
 def _is_unknown(record: Cluster, placement: Placement) -> bool:
-    """Check whether a member was added after this state of its placement, so that it may have the only current data."""
+    """Check whether a node was added after this state of its placement, so that it may have the only current data."""
     own = record.membership
-    return own is not None and own.is_member and own.journal == placement.journal and own.number > placement.last_number
+    if own is None or own.journal != placement.journal:
+        return False
+    if own.role == "storage" and own.is_ranged:
+        return own.number > placement.last_extra or placement.layout == "full"
+    return own.is_member and own.number > placement.last_number
 
 
 def _address(record: Cluster) -> MemberSetting | None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -11,9 +13,19 @@ from deploy.control.fleet.links import Links
 from deploy.control.fleet.state import Host, Node, Placement, Slot, State
 from deploy.control.service.clusters import new_identifier
 from deploy.control.service.settings import ServiceSettings
+from deploy.server.data.disk_space import is_low
 from journal.proposals.transaction_ids import LEASED_NODES
 
+EVICTION_TRIES_MAX = 32
 _NUMBER_MAX = min(LEASED_NODES) - 1
+
+
+class Disk(NamedTuple):
+    """A host's free space beyond its reserve, and the fields of its `Presence` with the other names."""
+
+    room_bytes: int
+    total_bytes: int
+    evicted: str = ""
 
 
 @dataclass(frozen=True)
@@ -23,20 +35,36 @@ class Capacity:
     Attributes:
         open: Those that can take another node.
         unwanted: Those whose nodes are to be replaced.
+        disks: Those of the hosts that are up.
     """
 
     hosts: Mapping[str, Host]
     node_counts: Mapping[str, int]
     open: Collection[str]
     unwanted: Collection[str]
+    disks: Mapping[str, Disk] = field(default_factory=dict)
 
     @classmethod
     def of(cls, state: State, links: Links, lost: Collection[str] = ()) -> Capacity:
         """Return the capacity as this host sees it."""
         unwanted = {*lost, *(name for name, host in state.hosts.items() if host.is_draining)}
-        up = [name for name in state.hosts if links.is_up(name) and links.present[name].has_space]
-        roomy = {name for name in up if state.node_counts[name] < state.hosts[name].nodes_max}
-        return cls(state.hosts, state.node_counts, roomy - unwanted, unwanted)
+        up = {name: links.present[name] for name in state.hosts if links.is_up(name)}
+        roomy = {name for name in up if up[name].has_space and state.node_counts[name] < state.hosts[name].nodes_max}
+        disks = {name: Disk(it.free_bytes - it.reserve_bytes, it.total_bytes, it.evicted) for name, it in up.items()}
+        return cls(state.hosts, state.node_counts, roomy - unwanted, unwanted, disks)
+
+    def is_up(self, name: str) -> bool:
+        """Check whether a host is connected and not stopping."""
+        return name in self.disks
+
+    def has_room(self, name: str, size_bytes: float) -> bool:
+        """Check whether a host is up and can store this much more. Any host can store nothing."""
+        return not size_bytes or (name in self.disks and self.disks[name].room_bytes >= size_bytes)
+
+    def is_filling(self, name: str, size_bytes: float = 0) -> bool:
+        """Check whether a host is known to be low on disk space once it stores this much more."""
+        disk = self.disks.get(name)
+        return disk is not None and is_low(int(disk.room_bytes - size_bytes), disk.total_bytes)
 
 
 def new_placement(slots: list[Slot], settings: ServiceSettings) -> Placement:
@@ -60,28 +88,42 @@ def drain_obstacle(state: State, name: str) -> str:
         if is_here and (slot := choose(placement, capacity).get(state.hosts[name])):
             place = slot.region or "the fleet"
             return f"{place} has no other host for the members of host {name}: add one with `boreal fleet token`"
+        if placement.layout != "full" and any(node.host == name for node in placement.extras):
+            region = state.hosts[name].region
+            if len({state.hosts[each].zone for each in capacity.open if state.hosts[each].region == region}) < 2:
+                return f"{region} needs two zones for the ranges of host {name}: add a host with `boreal fleet token`"
     return ""
 
 
-def choose(placement: Placement, capacity: Capacity) -> dict[Host, Slot]:
+def choose(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> dict[Host, Slot]:
     """Return a different host for each slot in order, and then for each standby that a host is available for.
 
     The result ends at the first slot that no host can fill.
-    Spreading over regions and zones matters most, then leaving a node where it is, and then an even load.
+    Spreading over regions and zones matters most, then leaving a node where it is, then disk space, and then an even
+    load. An evicted member moves only to a host that it does not fill in turn.
+
+    Args:
+        member_bytes: The disk space that a new full member needs.
     """
     nodes = {node.host: node for node in placement.nodes}
     chosen: dict[Host, Slot] = {}
 
     def rank(host: Host) -> tuple[object, ...]:
         zones = [each.zone for each in chosen if each.region == host.region]
-        node = nodes.get(host.name)
-        age = (node.state != "member", node.is_standby, node.number) if node else (2, capacity.node_counts[host.name])
+        age: tuple[int, ...]
+        if (node := nodes.get(host.name)) is None:
+            age = 4 if capacity.is_filling(host.name, member_bytes) else 2, capacity.node_counts[host.name]
+        elif capacity.is_up(host.name) and capacity.disks[host.name].evicted == placement.key:
+            age = (3,)
+        else:
+            age = node.state != "member", node.is_standby, node.number
         return host.name in capacity.unwanted, len(zones), zones.count(host.zone), age, host.name
 
     def fits(host: Host, slot: Slot) -> bool:
         if (node := nodes.get(host.name)) is not None:
             return node.slot == slot and node.state != "leaving"
-        return host.name in capacity.open and slot.region in ("", host.region)
+        has_room = slot.role != "full" or capacity.has_room(host.name, member_bytes)
+        return has_room and host.name in capacity.open and slot.region in ("", host.region)
 
     def best(slot: Slot) -> Host | None:
         candidates = [host for host in capacity.hosts.values() if host not in chosen and fits(host, slot)]
@@ -97,6 +139,19 @@ def choose(placement: Placement, capacity: Capacity) -> dict[Host, Slot]:
     return chosen
 
 
+def to_evict(name: str, sizes: Mapping[Placement, int], capacity: Capacity) -> str:
+    """Return `Presence.evicted` given the sizes of a host's members: the last one, or the largest that can move."""
+    if not capacity.is_filling(name):
+        return ""
+    disk = capacity.disks[name]
+    for placement in sorted(sizes, key=lambda each: (each.key != disk.evicted, -sizes[each]))[:EVICTION_TRIES_MAX]:
+        trial = dataclasses.replace(capacity, disks={**capacity.disks, name: disk._replace(evicted=placement.key)})
+        chosen = choose(placement, trial, sizes[placement])
+        if len(chosen) >= len(placement.slots) and capacity.hosts[name] not in chosen:
+            return placement.key
+    return ""
+
+
 def with_node(placement: Placement, host: str, slot: Slot, *, is_founder: bool = False) -> Placement:
     """Add a founding member or a joining node."""
     count = placement.last_number
@@ -104,6 +159,7 @@ def with_node(placement: Placement, host: str, slot: Slot, *, is_founder: bool =
         count += 1
     is_standby = not is_founder and slot in placement.standby_slots
     node = Node(count % _NUMBER_MAX + 1, host, slot, "member" if is_founder else "joining", is_founder, is_standby)
+    node = replace(node, has_tables=placement.layout == "full")
     return replace(placement, nodes=(*placement.nodes, node), last_number=count + 1)
 
 
@@ -113,12 +169,12 @@ def with_voter(placement: Placement, voter: Node) -> Placement:
     return replace(placement, nodes=tuple([changed.get(each, each) for each in placement.nodes]))
 
 
-def plan(placement: Placement, capacity: Capacity) -> Placement:
+def plan(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> Placement:
     """Add the nodes that should join, and mark those that should leave.
 
     A member leaves only when all chosen hosts have members, so every slot keeps a copy throughout a repair.
     """
-    chosen = {host.name: slot for host, slot in choose(placement, capacity).items()}
+    chosen = {host.name: slot for host, slot in choose(placement, capacity, member_bytes).items()}
     if len(chosen) < len(placement.slots):
         return placement
     members = {node.host for node in placement.nodes if node.state == "member"}

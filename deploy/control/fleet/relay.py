@@ -131,7 +131,9 @@ class Relay:
             return self._supervisor.refusal(identifier)
         if not cluster.takes_clients:
             return not_active(self._settings, cluster)
-        if self._links.is_up(self._links.name) and self._links.has_quorum(self._state.placements[cluster.placement]):
+        placement = self._state.placements[cluster.placement]
+        has_sql = any(node.runs_sql and node.host in self._links.present for node in placement.all_nodes)
+        if self._links.is_up(self._links.name) and self._links.has_quorum(placement) and has_sql:
             return None
         message = "unable to accept connection, this host is stopping or cannot reach a quorum of the cluster"
         return SqlError("57P03", message, hint="Use another host, or check the hosts with `boreal status`.")
@@ -165,21 +167,21 @@ class Relay:
         """Return the nodes that can serve a cluster's clients, in the order in which to try them."""
         if (cluster := self._state.clusters.get(identifier)) is None or not cluster.takes_clients:
             return []
+        placement = self._state.placements[cluster.placement]
+        needs_gateway = placement.layout != "full"  # which a client then wakes, like a member
         nodes = [
             node
-            for node in self._state.placements[cluster.placement].all_nodes
-            if node.state == "member" and self._links.is_up(node.host)
+            for node in placement.all_nodes
+            if node.runs_sql and node.state == "member" and self._links.is_up(node.host)
             if not self._links.present[node.host].is_outdated
-            if node.slot.role == "full" or self._loads.of(node).is_ready
+            if node.slot.role == "full" or needs_gateway or self._loads.of(node).is_ready
         ]
-
-        placement = self._state.placements[cluster.placement]
         nodes = [node for node in nodes if self._links.can_run(node.host, placement)] or nodes
 
         def rank(node: Node) -> tuple[float, ...]:
             load = self._loads.of(node)
             is_down = node.host in self._links.late or self._loads.is_behind(node, nodes)
-            tier = is_down, node.slot.cluster != identifier, node.is_standby
+            tier = is_down, node.slot.cluster != identifier, needs_gateway and node.slot.role == "full", node.is_standby
             if self._is_preferred(node, nodes):
                 return *tier, False, 0.0
             return *tier, not load.is_ready, random.expovariate(WEIGHT_MIN + 1 - load.busy)

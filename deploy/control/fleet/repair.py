@@ -1,11 +1,11 @@
-"""Replaces the members on lost and draining hosts, and wakes the clusters that need it.
+"""Replaces the members on lost, draining and filling hosts, and wakes the clusters that need it.
 
     plan ─▶ joining ──add, catch up, promote──▶ member          plan ─▶ leaving ──remove──▶ gone (`set_aside`)
 
 In a slot that may have a standby, a node joins as that, and gets the vote if no other member of the slot has it.
 
-Each placement is the task of its *steward*: the first host that has a working full member of it. Two hosts may both
-believe that they are. That is safe, because plans are transactions, and each step can be repeated.
+Each placement is the task of its *steward*: the first host that has a working member of a full slot, with or without
+tables. Two hosts may both believe that they are. That is safe: plans are transactions, and each step can be repeated.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
 
 from msgspec.structs import replace
@@ -21,7 +22,7 @@ from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.nodes import RETIRE
-from deploy.control.fleet.placement import Capacity, emptied, plan, with_voter
+from deploy.control.fleet.placement import Capacity, emptied, plan, to_evict, with_voter
 from deploy.control.fleet.state import Changes, Node, Placement
 from deploy.control.fleet.tasks import Tasks, log_failure
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, Failure
@@ -42,6 +43,9 @@ CATCH_UPS_MAX = 3
 class Repair:
     """The repair loop of one host.
 
+    Args:
+        file_bytes: Returns the disk space that the node with this identifier takes on this host.
+
     Attributes:
         lost: The hosts that no host has heard for `host_lost_seconds`.
         is_paused: A third of the hosts are silent, which suggests a fault of the network or of a whole region.
@@ -57,7 +61,9 @@ class Repair:
         store: ClusterStore,
         supervisor: Supervisor,
         orders: MemberOrders,
+        file_bytes: Callable[[str], int],
     ) -> None:
+        self._file_bytes = file_bytes
         self.lost: frozenset[str] = frozenset()
         self.is_paused = False
         self._lost_seconds = settings.host_lost_seconds
@@ -77,6 +83,7 @@ class Repair:
         self._failing_since: dict[tuple[str, str], float] = {}  # by host and placement
         self._broken: set[tuple[str, str]] = set()  # those that are damaged, or have failed for `host_lost_seconds`
         tasks.repeat("check the fleet's clusters", self._check, CHECK_SECONDS)
+        tasks.repeat("choose a member to move off this host", self._evict, PAUSE_SECONDS)
 
     def steward(self, placement: Placement) -> Node | None:
         """Return this host's member of a placement if this host is its steward."""
@@ -107,6 +114,17 @@ class Repair:
                 changes["placement", placement.key] = replace(placement, nodes=(), extras=())
         return changes
 
+    def _member_bytes(self, placement: Placement) -> int:
+        """Return the size of this host's member, which a new one will have too, or 0 if there is none like it."""
+        own = [node for node in placement.nodes if (node.host, node.state) == (self._links.name, "member")]
+        return sum(self._file_bytes(node.identifier) for node in own if placement.layout != "converting")
+
+    async def _evict(self) -> None:
+        name, capacity = self._links.name, Capacity.of(self._state, self._links, self.lost)
+        placements = self._state.placements.values() if capacity.is_filling(name) and not self.is_paused else ()
+        sizes = {each: size for each in placements if (size := self._member_bytes(each))}
+        self._links.announce(evicted=to_evict(name, sizes, capacity))
+
     def _observe(self, now: float) -> None:
         hosts, present = self._state.hosts, self._links.present
         heard = set(present).union(*(each.hears for each in present.values()))
@@ -132,6 +150,7 @@ class Repair:
             own,
             capacity.open,
             capacity.unwanted,
+            capacity.disks,
             period,
             self._broken,
             [each.unfit for each in links.present.values()],
@@ -181,7 +200,7 @@ class Repair:
 
     def _new_release(self, placement: Placement) -> str:
         """Return the release that all its hosts have, if its members have not run it. Formats last for two releases."""
-        release, *others = {self._state.hosts[node.host].release for node in placement.nodes}
+        release, *others = {self._state.hosts[node.host].release for node in placement.all_nodes}
         return release if release != placement.release and not others and self._is_reachable(placement) else ""
 
     def _to_wake(self, placement: Placement) -> Node | None:
@@ -204,12 +223,13 @@ class Repair:
         up = [node for node in placement.nodes if links.is_up(node.host)]
         useless = [node for node in up if (key, node.number) in links.present[node.host].unfit]
         broken = [node for node in placement.nodes if (node.host, key) in self._broken]
+        size_bytes = self._member_bytes(placement)
         if len(broken) == 1:  # if several members fail, the cause is probably not in their files
-            planned = plan(placement, Capacity.of(self._state, links, [*self.lost, broken[0].host]))
+            planned = plan(placement, Capacity.of(self._state, links, [*self.lost, broken[0].host]), size_bytes)
             if all(node.state == "member" for node in planned.nodes) and broken[0].host in capacity.open:
                 useless += broken  # no other host can take it
         else:
-            planned = plan(placement, capacity)
+            planned = plan(placement, capacity, size_bytes)
         if useless and 2 * sum(links.can_run(each.host, placement) for each in voters) > len(voters):
             # It counts for nothing, so it can leave first. Its own host can then take its successor.
             nodes = [replace(node, state="leaving") if node == useless[0] else node for node in placement.nodes]

@@ -2,10 +2,13 @@
 
 busy ─▶ storage nodes, because a gateway cannot read from a member ─▶ one more gateway per `grow_seconds`
 calm ─▶ one gateway fewer per `shrink_seconds` ─▶ only the storage nodes that the cluster's size calls for
+
+Once the layout is not `full`, a region always has gateways, and a storage node goes only when it has no replica.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from statistics import fmean
@@ -20,6 +23,8 @@ from deploy.control.service.settings import ServiceSettings
 
 REPLICAS = 2
 """The node setting `range_replicas`."""
+GATEWAYS_MIN = 2
+"""How many gateways a region keeps if its members run no SQL, so that the loss of a host leaves one."""
 SIZE_MARGIN = 1.5
 """A storage node is given up only if a cluster this much larger would not need it."""
 BUILDS_MAX = 2
@@ -33,30 +38,40 @@ class Conditions:
     """The fleet at the monotonic time `now`.
 
     Attributes:
-        free_bytes: The disk space of each host that is up.
         busy, build_counts: By host, the sum of `NodeLoad.busy`, and the number of joining storage nodes.
     """
 
     now: float
     capacity: Capacity
-    free_bytes: Mapping[str, int]
     busy: Mapping[str, float]
     build_counts: Mapping[str, int]
     load_of: Callable[[Node], NodeLoad]
 
 
-def storage_count(settings: ServiceSettings, size_bytes: float) -> int:
-    """Return how many storage nodes a region needs for a cluster's size alone."""
-    count = int(REPLICAS * size_bytes / settings.storage_node_bytes)
+def storage_count(settings: ServiceSettings, size_bytes: float, full_bytes_max: float) -> int:
+    """Return how many storage nodes a region needs for a cluster's size alone. They come well before its conversion."""
+    count = int(REPLICAS * size_bytes / min(settings.storage_node_bytes, full_bytes_max / 2))
     return min(count, settings.storage_nodes_max) if count >= REPLICAS else 0
 
 
+def lacks_replicas(placement: Placement, is_up: Callable[[str], bool], load_of: Callable[[Node], NodeLoad]) -> bool:
+    """Check whether a cluster depends on its storage nodes, and one is down or some range is not in two zones."""
+    if placement.layout == "full":
+        return False
+    reports = [load.storage.values() for load in map(load_of, placement.nodes) if load.is_current]
+    is_safe = not reports or any(all(each.is_safe for each in states) for states in reports)
+    return not (is_safe and all(is_up(node.host) for node in placement.extras if node.slot.role == "storage"))
+
+
 def sessions_to_shed(node: Node, placement: Placement, load_of: Callable[[Node], NodeLoad]) -> Shed | None:
-    """Return which sessions a node should give up: all if it is a leaving gateway, and its surplus if it is busy."""
+    """Return which sessions a node should give up: all if it is to stop running SQL, and its surplus if it is busy."""
     own = load_of(node)
     if (node.slot.role, node.state) == ("gateway", "leaving"):
         return Shed(own.client_count) if own.client_count else None
     near = [each for each in placement.all_nodes if each.slot.cluster == node.slot.cluster and each.state == "member"]
+    near = [each for each in near if placement.layout == "full" or each.slot.role == "gateway"]
+    if placement.layout != "full" and node.slot.role == "full":
+        return Shed(own.client_count) if own.client_count and any(load_of(each).is_ready for each in near) else None
     counts = {each: load_of(each).active_count for each in near if load_of(each).is_ready and not each.is_standby}
     calm = [each for each in counts if each.slot.role == "gateway" and load_of(each).busy < BUSY_SHARES[1]]
     if not calm or own.busy <= BUSY_SHARES[1] or own.uses_columns:
@@ -78,18 +93,28 @@ class Scaler:
         self._since: dict[object, float] = {}
         self._earlier: dict[object, float] = {}
 
-    def step(self, placement: Placement, member: NodeLoad, fleet: Conditions) -> Placement:
-        """Return the placement that should follow. `member` is the report of a full member that is ready."""
+    def step(
+        self, placement: Placement, member: NodeLoad, fleet: Conditions, full_bytes_max: float = math.inf
+    ) -> Placement:
+        """Return the placement that should follow.
+
+        Args:
+            member: The report of a member that `is_current`.
+            full_bytes_max: See `conversion.full_bytes_max`.
+        """
         self._placement, self._fleet = placement, fleet
         self._earlier, self._since = self._since, {}
-        for node in self._nodes("gateway") + self._nodes("storage"):
+        is_full = placement.layout == "full"
+        for node in self._nodes("gateway") + (self._nodes("storage") if is_full else []):
             self._advance(node, member.storage.get(node.name, StorageState()))
         settings, gateways = self._settings, self._nodes("gateway", ("joining", "member"))
-        serving = self._nodes("full", ("member",)) + self._nodes("gateway", ("member",))
+        gateways = [node for node in gateways if node.host not in fleet.capacity.unwanted]
+        serving = (self._nodes("full", ("member",)) if is_full else []) + self._nodes("gateway", ("member",))
         loads = [load for load in map(fleet.load_of, serving) if load.is_ready]
         busy = fmean([load.busy for load in loads] or [0.0])
         clients = sum(load.active_count for load in loads)
-        count_max = settings.gateways_max if settings.storage_nodes_max else 0
+        count_min = 0 if is_full else GATEWAYS_MIN
+        count_max = max(settings.gateways_max if settings.storage_nodes_max else 0, count_min)
         # Analytic queries would be many times slower at a gateway, which has no columns.
         may_grow = count_max > 0 and not any(load.uses_columns for load in loads)
         # A node without active clients can look busy too: with the commits of others, or on an overloaded host.
@@ -99,8 +124,14 @@ class Scaler:
         may_shrink = self._has_lasted(("calm", *gateways), settings.shrink_seconds, holds=is_calm)
         is_read = must_grow or bool(self._nodes("gateway"))
         is_unread = self._has_lasted("unread", settings.shrink_seconds, holds=not is_read and (is_calm or not may_grow))
-        self._scale_storage(member.size_bytes, is_read=is_read, may_shrink=is_unread)
-        if len(gateways) > count_max or (gateways and may_shrink):
+        if is_full:
+            self._scale_storage(member.size_bytes, full_bytes_max, is_read=is_read, may_shrink=is_unread)
+        else:
+            self._scale_only_copies(member, full_bytes_max)
+        if len(gateways) < count_min:  # also on a full host, because reads and deletions need one
+            hosts = set(self._hosts(fleet.capacity.disks)) - {node.host for node in gateways}
+            self._add("gateway", sorted(hosts.intersection(fleet.capacity.open) or hosts))
+        elif len(gateways) > count_max or (len(gateways) > count_min and may_shrink):
             node = min(reversed(gateways), key=lambda each: fleet.load_of(each).is_ready)
             self._change(node, replace(node, state="leaving"))
         elif must_grow and len(gateways) < count_max:
@@ -108,9 +139,9 @@ class Scaler:
         return self._placement
 
     def _advance(self, node: Node, stored: StorageState) -> None:
-        """Finish a node's joining or leaving if that is due, and give it up with its host."""
+        """Finish the joining or leaving of a node that has no only copy, and give it up with its host."""
         load, is_gateway = self._fleet.load_of(node), node.slot.role == "gateway"
-        is_up, is_unwanted = node.host in self._fleet.free_bytes, node.host in self._fleet.capacity.unwanted
+        is_up, is_unwanted = self._fleet.capacity.is_up(node.host), node.host in self._fleet.capacity.unwanted
         if is_unwanted and not is_up:
             self._change(node, None)
         elif node.state == "leaving" and is_gateway:
@@ -121,31 +152,81 @@ class Scaler:
             if not (stored.replica_count and self._nodes("gateway")):  # the members have every row
                 self._change(node, None)
         elif is_unwanted and is_gateway:
-            self._change(node, replace(node, state="leaving"))
+            hosts = {each.host for each in self._nodes("gateway", ("member",)) if self._fleet.load_of(each).is_ready}
+            if self._placement.layout == "full" or hosts.difference(self._fleet.capacity.unwanted):
+                self._change(node, replace(node, state="leaving"))
         elif node.state == "joining" and (load.is_ready if is_gateway else stored.is_complete):
             self._change(node, replace(node, state="member"))
 
-    def _scale_storage(self, size_bytes: int, *, is_read: bool, may_shrink: bool) -> None:
+    def _scale_storage(self, size_bytes: int, full_bytes_max: float, *, is_read: bool, may_shrink: bool) -> None:
+        """Add or remove the storage nodes of a cluster whose members have every row."""
         settings, fleet, nodes = self._settings, self._fleet, self._nodes("storage", ("joining", "member"))
-        kept = storage_count(settings, SIZE_MARGIN * size_bytes)
-        least = max(storage_count(settings, size_bytes), REPLICAS * is_read)
+        kept = storage_count(settings, SIZE_MARGIN * size_bytes, full_bytes_max)
+        least = max(storage_count(settings, size_bytes, full_bytes_max), REPLICAS * is_read)
         most = max(kept, 0 if may_shrink else REPLICAS)
         wanted = min(max(least, min(len(nodes), most)), max(settings.storage_nodes_max, is_read))
         staying = [node for node in nodes if node.host not in fleet.capacity.unwanted]
-        taken = {node.host for node in self._nodes("storage")}
-        # The first replica is a copy of all tables, which is compacted after it has arrived.
-        hosts = [name for name in self._hosts() if name not in taken and fleet.free_bytes[name] > 2 * size_bytes]
-        if len(staying) < wanted and hosts:
-            self._add("storage", [name for name in hosts if fleet.build_counts.get(name, 0) < BUILDS_MAX])
+        # Members keep the journal while some range has no replica, so all ranges must fit.
+        room_bytes = sum(fleet.capacity.disks[name].room_bytes for name in self._hosts(fleet.capacity.open))
+        if len(staying) < wanted and (nodes or room_bytes > REPLICAS * size_bytes) and self._add_storage():
             return
-        staying = sorted(staying, key=lambda node: (node.host not in fleet.free_bytes, node.state != "member"))[:wanted]
+        staying = sorted(staying, key=lambda node: (not fleet.capacity.is_up(node.host), node.state != "member"))
+        del staying[wanted:]
         if not self._nodes("gateway") or (staying and all(node.state == "member" for node in staying)):
             for node in set(nodes).difference(staying):
                 self._change(node, replace(node, state="leaving"))
 
+    def _scale_only_copies(self, member: NodeLoad, full_bytes_max: float) -> None:
+        """Add, drain or remove storage nodes that may have the only copies. The placer replaces those that are down."""
+        settings, capacity, staying, draining = self._settings, self._fleet.capacity, [], []
+        states = {node: member.storage.get(node.name, StorageState()) for node in self._nodes("storage")}
+        is_served = any(each.is_complete for each in states.values())
+        for node, stored in states.items():
+            is_down = self._has_lasted(("down", node), settings.host_lost_seconds, holds=not stored.is_reachable)
+            is_down |= node.host in capacity.unwanted and not (capacity.is_up(node.host) or stored.is_reachable)
+            if is_down or node.state == "leaving":
+                # The placer could give a replica to any other node after this report.
+                if is_served and not stored.replica_count and (is_down or stored.is_draining):
+                    self._change(node, None)
+            elif node.host in capacity.unwanted:
+                draining.append(node)
+            else:
+                staying.append(node)
+                if stored.is_complete:
+                    self._change(node, replace(node, state="member"))
+        size_bytes, zones = member.size_bytes, self._zones(staying)
+        roomy = [node for node in staying if not capacity.is_filling(node.host)]
+        wanted = max(storage_count(settings, size_bytes, full_bytes_max), REPLICAS)
+        if len(staying) < max(settings.storage_nodes_max, REPLICAS) and len(roomy) < wanted:
+            self._add_storage()
+        elif len(zones) < REPLICAS:
+            self._add_storage(outside=zones)
+        is_surplus = len(staying) == len(states) > storage_count(settings, SIZE_MARGIN * size_bytes, full_bytes_max)
+        is_surplus = is_surplus and all(
+            states[node].is_safe and not capacity.is_filling(node.host, REPLICAS * size_bytes / len(staying))
+            for node in staying
+        )
+        if self._has_lasted("surplus", settings.shrink_seconds, holds=is_surplus):
+            draining += reversed(staying)
+        for node in draining:
+            if len(self._zones([each for each in staying if each != node and states[each].is_reachable])) >= REPLICAS:
+                self._change(node, replace(node, state="leaving"))
+                break
+
+    def _zones(self, nodes: list[Node]) -> set[str]:
+        return {self._fleet.capacity.hosts[node.host].zone for node in nodes}
+
+    def _add_storage(self, outside: Collection[str] = ()) -> bool:
+        """Add a storage node outside these zones, unless its host is busy. Return whether there is a host for one."""
+        fleet, taken = self._fleet, {node.host for node in self._nodes("storage")}
+        hosts = [name for name in self._hosts(fleet.capacity.open) if name not in taken]
+        hosts = [name for name in hosts if fleet.capacity.hosts[name].zone not in outside]
+        self._add("storage", [name for name in hosts if fleet.build_counts.get(name, 0) < BUILDS_MAX])
+        return bool(hosts)
+
     def _add_gateway(self, storage: Mapping[str, StorageState]) -> None:
-        nodes, hosts = self._nodes("gateway") + self._nodes("storage"), self._hosts()
-        is_joining = any(node.state == "joining" and node.host in self._fleet.free_bytes for node in nodes)
+        nodes, hosts = self._nodes("gateway") + self._nodes("storage"), self._hosts(self._fleet.capacity.open)
+        is_joining = any(node.state == "joining" and self._fleet.capacity.is_up(node.host) for node in nodes)
         states = [storage.get(node.name, StorageState()) for node in self._nodes("storage", ("member",))]
         if is_joining or not any(each.is_complete for each in states):
             return
@@ -157,10 +238,12 @@ class Scaler:
     def _add(self, role: Role, hosts: Collection[str]) -> None:
         """Add a node on the best of these hosts, if there is any."""
         placement, capacity = self._placement, self._fleet.capacity
-        zones = [capacity.hosts[node.host].zone for node in self._nodes("storage") if role == "storage"]
+        is_spread = role == "storage" or (placement.layout != "full" and len(self._nodes(role)) < GATEWAYS_MIN)
+        zones = [capacity.hosts[node.host].zone for node in self._nodes(role) if is_spread]
 
         def rank(name: str) -> tuple[float, ...]:
-            return zones.count(capacity.hosts[name].zone), self._fleet.busy.get(name, 0.0), capacity.node_counts[name]
+            cost = -capacity.disks[name].room_bytes if role == "storage" else self._fleet.busy.get(name, 0.0)
+            return zones.count(capacity.hosts[name].zone), cost, capacity.node_counts[name]
 
         if hosts:
             node = Node(placement.last_extra + 1, min(hosts, key=rank), replace(self._slot, role=role), "joining")
@@ -170,9 +253,10 @@ class Scaler:
         extras = [new if node == old else node for node in self._placement.extras]
         self._placement = replace(self._placement, extras=tuple(filter(None, extras)))
 
-    def _hosts(self) -> list[str]:
+    def _hosts(self, among: Collection[str]) -> list[str]:
         capacity = self._fleet.capacity
-        return sorted(name for name in capacity.open if capacity.hosts[name].region == self._slot.region)
+        wanted = [name for name in among if name not in capacity.unwanted]
+        return sorted(name for name in wanted if capacity.hosts[name].region == self._slot.region)
 
     def _nodes(self, role: Role, states: Collection[str] = ("joining", "member", "leaving")) -> list[Node]:
         slot = replace(self._slot, role=role)

@@ -75,6 +75,7 @@ class Node(msgspec.Struct, frozen=True):
 
     Attributes:
         is_standby: It is a full member without a vote. Raft decides that, and this follows within seconds (`takeover`).
+        has_tables: False for a member of a full slot that has been told to give them up (`conversion`).
     """
 
     number: int
@@ -83,6 +84,19 @@ class Node(msgspec.Struct, frozen=True):
     state: Literal["joining", "member", "leaving"] = "member"
     is_founder: bool = False
     is_standby: bool = False
+    has_tables: bool = True
+
+    @property
+    def label(self) -> str:
+        """Return its role as operators see it."""
+        if self.is_standby:
+            return "standby"
+        return "journal" if self.slot.role == "full" and not self.has_tables else self.slot.role
+
+    @property
+    def runs_sql(self) -> bool:
+        """Check whether it can serve clients."""
+        return self.slot.role == "gateway" or (self.slot.role == "full" and self.has_tables)
 
     @property
     def name(self) -> str:
@@ -105,6 +119,7 @@ class Placement(msgspec.Struct, frozen=True):
         last_extra: The number of the latest of those. It is above those of all members, and is never used again.
         conflict_window_seconds: The node setting, as of the journal's creation. Members with different values would
             disagree on which transactions have committed.
+        layout: Whether its full members have the tables, are giving them up, or have none (`conversion`).
     """
 
     journal: str
@@ -115,6 +130,7 @@ class Placement(msgspec.Struct, frozen=True):
     extras: tuple[Node, ...] = ()
     last_extra: int = 1000
     conflict_window_seconds: int = 300
+    layout: Literal["full", "converting", "ranged"] = "full"
 
     @property
     def all_nodes(self) -> tuple[Node, ...]:
@@ -135,6 +151,10 @@ class Placement(msgspec.Struct, frozen=True):
     def standby_slots(self) -> list[Slot]:
         """Return the slots that are alone behind an endpoint, and so get a standby if there is a host for it."""
         return [slot for slot in self.slots if slot.role == "full" and self.slots.count(slot) == 1]
+
+    def slots_of(self, role: Role) -> list[Slot]:
+        """Return the slot that nodes with this role have in each region that stores rows."""
+        return [Slot(each.region, role, each.cluster) for each in dict.fromkeys(self.slots) if each.role == "full"]
 
     def siblings(self, node: Node) -> list[Node]:
         """Return the other nodes with which a node shares one vote."""

@@ -54,7 +54,7 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 class Metered(msgspec.Struct, frozen=True):
-    """What a SQL node uses.
+    """What a SQL node or a member uses.
 
     Attributes:
         size: A member's latest commit timestamp (µs) and the logical size of its tables, if those have changed.
@@ -138,16 +138,20 @@ class Forked(msgspec.Struct, frozen=True):
 
 
 class StorageState(msgspec.Struct, frozen=True):
-    """A storage node as a member sees it. It `is_complete` if it answers, and its region has all its replicas."""
+    """A storage node as a member sees it. It `is_complete` if it answers, and its region has all its replicas.
+
+    It `is_safe` if its region serves every range from two zones.
+    """
 
     replica_count: int = 0
     is_reachable: bool = False
     is_draining: bool = False
     is_complete: bool = False
+    is_safe: bool = False
 
 
 class NodeLoad(msgspec.Struct, omit_defaults=True):
-    """What the fleet scales a cluster and routes its clients by. Only members report the last four fields.
+    """What the fleet scales a cluster and routes its clients by. Only members report the fields from `size_bytes` on.
 
     Attributes:
         busy: The share of its time, from 0 to 1, in which the node has run or waited for a core.
@@ -157,6 +161,8 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         uses_columns: It has recently run an analytic query on columns.
         storage: The storage nodes in the range map, by name.
         voters: The names of the voting members, according to its log.
+        is_current: A quorum has just confirmed that it has every commit. Its disk may be full.
+        is_archived: Every key can be restored from the archive.
     """
 
     busy: float = 0.0
@@ -167,6 +173,9 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     uses_columns: bool = False
     storage: dict[str, StorageState] = {}
     voters: Annotated[frozenset[Label], msgspec.Meta(max_length=MEMBERS_MAX)] = frozenset()
+    is_current: bool = False
+    has_tables: bool = True
+    is_archived: bool = False
 
 
 class Status(msgspec.Struct, frozen=True):

@@ -76,6 +76,8 @@ from deploy.server.data_directory import lock, wait_until_free
 from deploy.server.keys.fscrypt import remove_key
 from deploy.server.keys.kms import KeyInaccessible
 from deploy.server.keys.watch import stop_watching
+from deploy.server.node.gateway_sql import GatewayClient
+from deploy.server.node.member import Member
 from deploy.server.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
@@ -317,7 +319,7 @@ class _ClusterProcess:
         self._node.hasten_election()
         if self._transition is not None:
             self._transition.cancel()
-        if self._demand == "none" and self._node.listener is not None:
+        if self._demand == "none" and self._node.config.node.kind not in ("witness", "storage node"):
             self._begin_transition("starting", self._start_demand())
         else:
             self._demand, self._transition = "active", None
@@ -343,8 +345,9 @@ class _ClusterProcess:
 
     async def _start_demand(self) -> None:
         node = self._node
-        if self._has_peers and node.member is not None and node.services is not None:
-            await wait_for_quorum(node.member)
+        if self._has_peers and isinstance(node.journal, Member | GatewayClient):
+            await wait_for_quorum(node.journal)
+        if self._has_peers and node.services is not None:
             await node.services.region.join()
 
     async def _end_demand(self) -> None:
@@ -376,7 +379,10 @@ class _ClusterProcess:
         node, now = self._node, time.monotonic()
         is_led = node.journal.leader_name not in (None, node.journal.name)
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
-            self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
+            due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
+            # A gateway loses the job lease when the members go to sleep, which may be before it notices that.
+            may_forget = node.member is not None or self._demand != "none"
+            self._due_at = due_at if may_forget else min(due_at, self._due_at)
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:

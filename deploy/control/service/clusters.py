@@ -52,6 +52,7 @@ SET_ASIDE_NAME = "set-aside"
 SYSTEM = "system"
 """The identifier of the cluster that stores a fleet's control state."""
 DAY_SECONDS = 86_400
+RANGES_PER_DISK_MIN = 32
 RESERVE_BYTES = 2 << 20
 _RESERVE_STEP_BYTES = 64 << 10
 _TEMPORARY = ".tmp"
@@ -84,6 +85,7 @@ class Membership(msgspec.Struct, frozen=True):
         is_founder: Whether it starts the journal. Any other member gets its data from those in `members`.
         credentials: The contents of `CREDENTIAL_NAMES`, which are valid only among the nodes of this journal.
         issuers: The hosts whose nodes the credentials accept, each with the fingerprint of its certificate.
+        is_ranged: The cluster's tables are on storage nodes, and this node is not a member that still has them.
     """
 
     journal: str
@@ -96,6 +98,12 @@ class Membership(msgspec.Struct, frozen=True):
     conflict_window_seconds: int = 300
     peers: tuple[PeerCluster, ...] = ()
     issuers: dict[str, str] = {}
+    is_ranged: bool = False
+
+    @property
+    def roles(self) -> tuple[str, ...]:
+        """Return the node setting of that name."""
+        return ("journal",) if self.role == "full" and self.is_ranged else _NODE_ROLES[self.role]
 
     @property
     def is_member(self) -> bool:
@@ -108,7 +116,8 @@ class Membership(msgspec.Struct, frozen=True):
         return {
             "cluster": self.journal,
             **({"node_id": self.number} if self.is_member else {"node_name": self.own.name}),
-            "roles": _NODE_ROLES[self.role],
+            "roles": self.roles,
+            "without_tables": self.role == "full" and self.is_ranged,
             "members": self.members,
             "joining": self.is_member and not self.is_founder,
             "peer_host": self.own.host,
@@ -393,7 +402,12 @@ class ClusterStore:
             own |= {"profile": "dsql", "authentication": "scram", "commit_failure_share": 0.0}
             # Tenants stop at half of their reserve, so deletions and revocations work on a disk that they have filled.
             own["disk_reserve_bytes"] = default_reserve_bytes(shutil.disk_usage(self._root).total) // 16
-        return settings.cluster_config(cluster.profile).replace(
+        config = settings.cluster_config(cluster.profile)
+        if cluster.membership is not None:
+            fitted_bytes = shutil.disk_usage(self._root).total // RANGES_PER_DISK_MIN or config.ranges.range_bytes_max
+            own["range_bytes_max"] = min(config.ranges.range_bytes_max, fitted_bytes)
+            own["zone"] = settings.availability_zone
+        return config.replace(
             **own,
             data_directory=str(directory / DATA_NAME),
             cluster_policy_file=str(directory / POLICY_NAME),

@@ -15,6 +15,7 @@ import contextlib
 import logging
 import os
 import shutil
+import time
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -36,6 +37,8 @@ from journal.raft.free_space import UNLIMITED
 logger = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 1.0
+MEASURE_SECONDS = 10.0
+"""How often the files of running nodes are measured if no quota depends on them."""
 FILES_MAX = 200_000
 """How many files of one node are measured."""
 DISK_COPIES = 4
@@ -81,7 +84,7 @@ class Metering:
         self._file_bytes: dict[str, int] = {}
         self._changed: set[str] = set()
         self._disk_bytes, self._local_bytes, self._stored_bytes = Counter[str](), Counter[str](), Counter[str]()
-        self._room_bytes = UNLIMITED
+        self._room_bytes, self._measure_at = UNLIMITED, 0.0
         self._is_wanted, self._measuring = asyncio.Event(), asyncio.Lock()
         supervisor.on_metered, supervisor.limits, supervisor.admit = self._note, self.limits, self._admit
         lifecycle.require_room = self._require_room
@@ -120,7 +123,8 @@ class Metering:
         awake = [each for each in self._records() if supervisor.is_awake(each.identifier)]
         accounts.sizes = {key: size for key, size in accounts.sizes.items() if key in accounts.clusters}
         self._metered = {name: each for name, each in self._metered.items() if supervisor.is_awake(name)}
-        if accounts.is_limited("") or accounts.read(QUOTAS) or not awake:
+        if accounts.is_limited("") or accounts.read(QUOTAS) or not awake or time.monotonic() > self._measure_at:
+            self._measure_at = time.monotonic() + MEASURE_SECONDS
             await self.measure()
         earlier, self._own = self._own, {}
         for record in awake:
@@ -163,12 +167,16 @@ class Metering:
         if is_unknown and not self._supervisor.is_awake(name) and (self._store.directory(name) / DATA_NAME).exists():
             self.ledger.set_size(record, 0, accounts.source_bytes(record) or self._file_bytes[name] // DISK_COPIES)
 
+    def file_bytes(self, identifier: str) -> int:
+        """Return the disk space of a tenant's node as last measured, or 0."""
+        return self._file_bytes.get(identifier, 0)
+
     def _bytes_of(self, record: Cluster) -> int:
         name = record.identifier
         return self._file_bytes.get(name, 0) + self._metered.get(name, Metered()).temporary_bytes
 
     def _table_bytes(self, record: Cluster) -> int:
-        has_tables = record.membership is None or record.membership.role == "full"
+        has_tables = record.membership is None or (record.membership.role == "full" and not record.membership.is_ranged)
         return self._accounts.size(record.journal_key).size_bytes * has_tables
 
     def _disk_limits(self, record: Cluster) -> Limits:
@@ -178,7 +186,7 @@ class Metering:
             return Limits()
         own, used = self._disk_bytes[account], self._disk_bytes.total()
         share, size_bytes = accounts.share(account, self._room_bytes + used, used - own), UNLIMITED
-        if accounts.quotas(account).bytes is None:
+        if accounts.quotas(account).bytes is None and not (record.membership and record.membership.is_ranged):
             others = max(self._local_bytes[account] - self._table_bytes(record), 0)
             size_bytes = accounts.share(account, self._room_bytes + used) // DISK_COPIES - others
         return Limits(size_bytes, share - own, share + share // 8 - own)

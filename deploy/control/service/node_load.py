@@ -10,7 +10,7 @@ from deploy.control.service.channel import NodeLoad, StorageState
 from deploy.server.node.gateway_sql import GatewayClient
 from deploy.server.node.server import Node
 from storage.mvcc.logical_sizes import database_bytes
-from storage.ranges.reports import NodeOverview, Overview
+from storage.ranges.reports import Overview
 
 COLUMNS_SECONDS = 600.0
 
@@ -31,35 +31,57 @@ class LoadMeter:
         return (load.is_ready, load.voters) != (node.is_ready, node.replica.consensus.voters)
 
     def measure(self) -> NodeLoad | None:
-        """Return the load since the last call, or None if the node has no peers or runs no SQL."""
+        """Return the load since the last call, or None for a single node, a witness and a storage node."""
         node, journal, services = self._node, self._node.journal, self._node.services
-        if services is None or node.listener is None or not node.config.node.members:
+        if not node.config.node.members or (node.listener is None and journal.placer is None):
             return None
         (then, before), (now, after) = self._measured, (time.monotonic(), _runnable_seconds())
         self._measured = now, after
         # The first interval is too short to mean anything.
-        load = NodeLoad(min((after - before) / max(now - then, 1.0), 1.0), _client_count(node), node.is_ready)
-        connections, earlier = node.listener.connections, self._batches
-        self._batches = {id(each): each.batches for each in connections}
-        idle_count = sum(each.idle and earlier.get(id(each)) == each.batches for each in connections)
-        load.active_count = load.client_count - idle_count
+        load = NodeLoad(min((after - before) / max(now - then, 1.0), 1.0), is_ready=node.is_ready)
+        if node.listener is not None:
+            connections, earlier = node.listener.connections, self._batches
+            self._batches = {id(each): each.batches for each in connections}
+            idle_count = sum(each.idle and earlier.get(id(each)) == each.batches for each in connections)
+            load.client_count = _client_count(node)
+            load.active_count = load.client_count - idle_count
         if isinstance(journal, GatewayClient):
             load.is_ready &= not journal.remote.router.unreadable_count
         elif journal.placer is not None:
-            view, overview = services.view, journal.placer.overview()
-            sizes = view.sizes.version_bytes()
-            load.size_bytes = sum(database_bytes(catalog, sizes) for catalog in view.catalogs.by_database.values())
-            load.uses_columns = services.columns.was_used_within(COLUMNS_SECONDS)
-            load.storage = {each.name: _storage_state(each, overview) for each in overview.nodes}
+            load.size_bytes = table_bytes(node) or 0
+            load.uses_columns = services is not None and services.columns.was_used_within(COLUMNS_SECONDS)
+            load.storage = storage_states(journal.placer.overview())
             load.voters = node.replica.consensus.voters
+            load.is_current, load.has_tables = node.has_joined, node.config.node.has_all_tables
         return load
 
 
-def _storage_state(node: NodeOverview, overview: Overview) -> StorageState:
-    near = {each.name for each in overview.nodes if each.region == node.region and each.is_reachable}
-    counts = [sum(one.node in near and one.state != "building" for one in each.replicas) for each in overview.ranges]
-    is_complete = node.is_reachable and min(counts, default=0) >= min(overview.range_replicas, len(near))
-    return StorageState(node.replicas, node.is_reachable, node.is_draining, is_complete)
+def table_bytes(node: Node) -> int | None:
+    """Return the logical size of a member's cluster without reading any row, or None if the node does not know it.
+
+    It includes the old row versions that an open transaction may need.
+    """
+    if (view := node.view) is not None and node.config.node.has_all_tables:
+        sizes = view.sizes.version_bytes()
+        return sum(database_bytes(catalog, sizes) for catalog in view.catalogs.by_database.values())
+    return node.journal.placer.table_bytes if node.journal.placer is not None else None
+
+
+def storage_states(overview: Overview) -> dict[str, StorageState]:
+    """Return `NodeLoad.storage`."""
+    states = {}
+    for region in {each.region for each in overview.nodes}:
+        nodes = [each for each in overview.nodes if each.region == region]
+        near = {each.name: each.zone for each in nodes if each.is_reachable}
+        zones = [
+            [near[one.node] for one in each.replicas if one.node in near and one.serves] for each in overview.ranges
+        ]
+        is_complete = min(map(len, zones), default=0) >= min(overview.range_replicas, len(near))
+        is_safe = min((len(set(each)) for each in zones), default=0) > 1
+        for each in nodes:
+            is_up = each.is_reachable
+            states[each.name] = StorageState(each.replicas, is_up, each.is_draining, is_up and is_complete, is_safe)
+    return states
 
 
 def _client_count(node: Node) -> int:

@@ -9,6 +9,7 @@ import socket
 import ssl
 import time
 
+from deploy.server.node.client import Client
 from deploy.server.node.journal_part import CLUSTER_STATUS, JournalPart
 from deploy.server.node.member import Member
 from journal.callbacks import result_of
@@ -57,14 +58,15 @@ class HostedNetwork(SystemNetwork):
             connected.close()
 
 
-async def wait_for_quorum(member: Member) -> None:
-    """Wait for at most `join_seconds` until a member that has just asked for holds can serve strong reads."""
-    consensus = member.config.consensus
+async def wait_for_quorum(journal: Member | Client) -> None:
+    """Wait for at most `join_seconds` until a node that has just asked for holds can serve strong reads."""
+    consensus = journal.config.consensus
+    barrier = journal.replica.reads.barrier if isinstance(journal, Member) else journal.client.barrier
     # Members that were told to stop before the holds arrived must not be taken for the quorum.
     await asyncio.sleep(consensus.heartbeat_ms / 1000)
     with contextlib.suppress(TimeoutError):  # the client gets the usual error of a member without a quorum
         async with asyncio.timeout(consensus.join_seconds):
-            while await result_of(member.replica.reads.barrier) is not None:  # noqa: ASYNC110 - each probe waits itself
+            while await result_of(barrier) is not None:  # noqa: ASYNC110 - each probe waits itself
                 await asyncio.sleep(_POLL_SECONDS[0])
 
 

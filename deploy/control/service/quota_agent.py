@@ -10,11 +10,11 @@ import os
 import stat
 
 from deploy.control.service.channel import Limits, Metered
+from deploy.control.service.node_load import table_bytes
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from frontend.transaction.dpu import DPU_PER_BYTE_STREAMED
 from journal.raft.free_space import COPIES, UNLIMITED
-from storage.mvcc.logical_sizes import database_bytes
 
 REPORT_SECONDS = 0.5
 SPARE_BYTES_MIN = 64 << 10
@@ -58,10 +58,8 @@ class QuotaAgent:
             node.listener.limits = lower if limits.connections < own.connection_count_max else own
 
     def _estimate_size(self) -> None:
-        """Take the size that needs no reading. It includes the old row versions that an open transaction may need."""
-        if self._node.member is not None and (services := self._node.services) is not None:
-            sizes, catalogs = services.view.sizes.version_bytes(), services.view.catalogs.by_database.values()
-            self._size = self._node.replica.frontier.commit_ts, sum(database_bytes(each, sizes) for each in catalogs)
+        if (size_bytes := table_bytes(self._node)) is not None:
+            self._size = self._node.replica.frontier.commit_ts, size_bytes
 
     async def _run(self) -> None:
         while True:
@@ -74,13 +72,13 @@ class QuotaAgent:
 
     def report(self) -> None:
         """Send the work since the last report, unless nothing has changed. The node may have stopped."""
-        if (services := self._node.services) is None or (listener := self._node.listener) is None:
-            return
-        services.usage.poll()
-        totals, tail = services.usage.totals, services.backend.stream
-        streamed = tail.streamed_bytes * DPU_PER_BYTE_STREAMED if tail is not None else 0.0
-        work = totals.compute_dpu, totals.read_dpu, totals.write_dpu, totals.multi_region_write_dpu, streamed
-        state = Metered(self._size, len(listener.connections), self._temporary_bytes)
+        work, state = self._work, Metered(self._size)
+        if (services := self._node.services) is not None and (listener := self._node.listener) is not None:
+            services.usage.poll()
+            totals, tail = services.usage.totals, services.backend.stream
+            streamed = tail.streamed_bytes * DPU_PER_BYTE_STREAMED if tail is not None else 0.0
+            work = totals.compute_dpu, totals.read_dpu, totals.write_dpu, totals.multi_region_write_dpu, streamed
+            state = Metered(self._size, len(listener.connections), self._temporary_bytes)
         if (state, work) != (self._sent, self._work):
             added = tuple([max(each, 0.0) for each in map(operator.sub, work, self._work)])
             size = state.size if state.size != self._sent.size else None

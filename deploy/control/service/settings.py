@@ -55,6 +55,7 @@ CLUSTER_TUNABLE = (
     "memory_bytes",
     "optimizations_off",
     "range_bytes_max",
+    "replica_lost_seconds",
     "slice_ms_max",
     "slot_bytes_max",
     "superuser_reserved_connections",
@@ -142,11 +143,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             any. Only the TOML file can set them.
         host_lost_seconds: The members on a host that has been silent for this long are replaced on other hosts.
         gateways_max, storage_nodes_max: How many gateways and storage nodes a fleet may give a cluster in each of its
-            regions. 0 means none. Gateways need storage nodes.
+            regions. 0 means none. Gateways need storage nodes, and a cluster needs both to outgrow a host.
         grow_seconds, shrink_seconds: How long a cluster must be busy before it gets another gateway, and how long its
             load must be low before it loses one.
         storage_node_bytes: A cluster in a fleet gets two storage nodes per region at this size, and another for each
-            further half of it.
+            further half of it. With a `backup_target`, at most an eighth of its smallest member's disk.
         faults_file: For testing. As for a node, but it applies to a host of a fleet and to all its nodes. `--regions`
             sets it.
     """
@@ -197,7 +198,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     region_sets: tuple[tuple[str, ...], ...] = ()
     host_lost_seconds: Annotated[float, Meta(ge=1)] = 600.0
     gateways_max: Annotated[int, Meta(ge=0, le=64)] = 4
-    storage_nodes_max: Annotated[int, Meta(ge=0, le=64)] = 4
+    storage_nodes_max: Annotated[int, Meta(ge=0, le=1024)] = 1024
     grow_seconds: Annotated[float, Meta(ge=1)] = 30.0
     shrink_seconds: Annotated[float, Meta(ge=1)] = 120.0
     storage_node_bytes: Annotated[int, Meta(ge=1 << 20)] = 16 << 30

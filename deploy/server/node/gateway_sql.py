@@ -63,12 +63,14 @@ class GatewayClient(Client):
         self.lease = NodeLease(
             view, client, context.environment.clock, self.name, self.address, self.config.node.region
         )
+        if context.hosted_as:  # it has the lock of its predecessor, which went to sleep without a quorum or was killed
+            await self.revoke_leases(self.name.__eq__)
         await self.lease.acquire(partial(client.call, TRANSACTION_ID, 0))
         context.closing.push_async_callback(self._release)
         await self.log.start()
 
     async def _release(self) -> None:
-        if self.lifetime.running:
+        if self.lifetime.running and self.has_quorum_at_stop:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self.lease.release(), RELEASE_SECONDS_MAX)
 

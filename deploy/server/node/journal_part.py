@@ -42,10 +42,12 @@ class JournalPart(ABC):
         placer: Exists on every member of a cluster but a witness.
         readiness: Probes the quorum. None on a single node.
         oldest_snapshot: Returns the oldest snapshot at which this node reads `view`. The SQL part sets it.
+        has_quorum_at_stop: False if the members stop together with this node.
     """
 
     lifetime: Lifetime
     placer: Placer | None = None
+    has_quorum_at_stop = True
 
     def __init__(self, context: NodeContext) -> None:
         self.context = context
@@ -94,7 +96,7 @@ class JournalPart(ABC):
             except ConnectionError as error:
                 failure = str(error)
             if failure:
-                logger.warning("could not free the node numbers of local gateways that have ended: %s", failure)
+                logger.warning("could not free the node numbers of gateways that have ended: %s", failure)
 
     def report_damage(self, view: StorageView, error: NodeFatal) -> None:
         """Replace a damaged view if the node can do so while it runs. Otherwise raise the error."""

@@ -155,6 +155,7 @@ class Member(JournalPart):
         self.placer = Placer(
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
         )
+        replica.space.measure_storage = self.placer.room_bytes
         self.reads = ReplicaReads(replica.reads)
         if config.node.has_all_tables:
             lender = RangeLender(endpoint, self.lifetime, context.directory / LOANS_NAME, lambda bounds: view)

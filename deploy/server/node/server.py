@@ -340,7 +340,7 @@ class Node:
         Args:
             has_quorum: False if the other members stop too. The node then transfers and commits nothing.
         """
-        self._draining = True
+        self._draining, self.journal.has_quorum_at_stop = True, has_quorum
         self.disk.measure()  # stopping may need the space of the ballast file
         if self.services is not None:
             self.services.sessions.draining = True

@@ -31,13 +31,18 @@ class StoragePart(Client):
 
     async def _follow(self) -> None:
         config, context = self.config, self.context
+        reserve_bytes = context.disk.reserve_bytes if context.hosted_as else 0
         self.storage = StorageNode(
             self.endpoint,
             self.client,
             self.view,
             context.directory,
-            StorageNodeRecord(config.node.name, config.node.region, self.address.host, self.address.port),
-            StorageLimits(config.limits.cache_bytes, config.ranges.range_bytes_max, context.retention_us),
+            StorageNodeRecord(
+                config.node.name, config.node.region, self.address.host, self.address.port, zone=config.node.zone
+            ),
+            StorageLimits(
+                config.limits.cache_bytes, config.ranges.range_bytes_max, context.retention_us, reserve_bytes
+            ),
             self.needed_us,
         )
         context.closing.push_async_callback(self.storage.stop)

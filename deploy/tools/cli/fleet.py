@@ -181,7 +181,7 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
             host, nodes = each.host, str(each.node_count)
             if cluster is not None:
                 own = [node for node in found.placements[0].all_nodes if node.host == host.name]
-                nodes = ", ".join(f"{'standby' if node.is_standby else node.slot.role} ({node.state})" for node in own)
+                nodes = ", ".join(f"{node.label} ({node.state})" for node in own)
             state = f"{each.state}, draining" if host.is_draining else each.state
             listing.add_row(
                 host.name, host.region, host.zone, f"{host.address}:{host.port}", host.release, state, nodes

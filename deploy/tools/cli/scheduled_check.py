@@ -17,7 +17,7 @@ from deploy.server.data.view_consumer import VIEW_NAME
 from deploy.server.keys.directory import unlock_for_command
 from deploy.tools.cli.errors import exit_on_sigterm
 from journal.errors import BorealError, CorruptData
-from storage.encoding.bounds import ALL_KEYS
+from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS
 
 
 @click.command()
@@ -50,7 +50,7 @@ def _check_running(data: Path) -> None:
             pass
         if (data / VIEW_NAME).exists():
             with borrow_checkpoint(data) as path:
-                read_through(path, ALL_KEYS)
+                read_through(path, SYSTEM_KEYS if control.is_partial else ALL_KEYS)
     finally:
         if read_control_file(data) != control:  # a node deletes its checkpoints when it stops or starts
             raise ControlError("the node has restarted")

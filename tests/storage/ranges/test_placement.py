@@ -34,7 +34,7 @@ class Model:
         self.rows: list[bytes] = []
         self.copies: dict[str, set[Bounds]] = {}
         self.disk_bytes: dict[str, int] = {}
-        self.other_bytes = Counter[str]()
+        self.other_bytes, self.reserve_bytes = Counter[str](), Counter[str]()
         self.silent: set[str] = set()
         self.lost: set[str] = set()
         self.position = 0
@@ -78,7 +78,9 @@ class Model:
             load = self._load(name, low, high)
             replicas.append(ReplicaReport(low, high, self.position, self.position, True, len(rows), middle, *load))
         free = self.disk_bytes[name] - self.other_bytes[name] - sum(each.size_bytes for each in replicas)
-        return StorageReport(self.position, self.disk_bytes[name], free, tuple(replicas))
+        return StorageReport(
+            self.position, self.disk_bytes[name], free, tuple(replicas), True, self.reserve_bytes[name]
+        )
 
     def _load(self, name: str, low: bytes, high: bytes) -> tuple[float, float, bytes | None]:
         reads, writes = ({key: each[key] for key in each if low <= key < high} for each in (self.reads, self.writes))
@@ -215,6 +217,18 @@ def test_no_range_stays_on_one_host_if_there_is_another() -> None:
         model.step()
     model.settle()
     assert (hosts_counts(), model.counts()) == ({2}, {(("north", 2),)})
+
+
+def test_a_range_is_in_two_zones_and_leaves_the_reserve_of_a_shared_disk() -> None:
+    model = loaded(north=4)
+    for number, node in enumerate(model.map.nodes.values()):
+        model.register(replace(node, host=node.name, zone="ab"[number % 2]))
+    model.reserve_bytes["north0"] = 80_000
+    model.settle()
+    assert {"".join(sorted(model.map.nodes[one.node].zone for one in each.replicas)) for each in model.map.ranges} == {
+        "ab"
+    }
+    assert not model.map.ranges_of("north0")
 
 
 def test_a_larger_disk_gets_more() -> None:

@@ -10,6 +10,7 @@ import os
 import shutil
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -339,6 +340,23 @@ def test_a_range_comes_from_a_full_member_when_the_journal_no_longer_has_its_beg
         storage.remove_events()
         await storage.serve("a", LOWER, UPPER)
         await storage.until(lambda: not [*(tmp_path / "lent").iterdir()])
+
+    with_storage(tmp_path, work, member_keys=ALL_KEYS)
+
+
+def test_a_full_member_sends_only_the_requested_keys(tmp_path: Path) -> None:
+    async def work(storage: Storage) -> None:
+        await storage.commit(60)
+        await storage.start("a")
+        channel, sizes = (await storage.cluster.client("b")).channel, []
+        assert channel is not None
+        for number, bounds in enumerate((Bounds(UPPER.low, row_key(1001, 14)), TABLES)):
+            await fetch_range(channel, bounds, path := tmp_path / f"copy-{number}")
+            sizes.append(sum(file.stat().st_size for file in path.glob("*.sst")))
+            with closing(StorageView(path, bounds=bounds)) as view:
+                assert view.bounds == (ALL_KEYS if number else bounds)
+                storage.workload.check(view, [*storage.workload.states][-5:])
+        assert sizes[0] < sizes[1] / 2
 
     with_storage(tmp_path, work, member_keys=ALL_KEYS)
 

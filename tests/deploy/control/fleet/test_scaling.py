@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from deploy.control.fleet.placement import Capacity
+from deploy.control.fleet.placement import Capacity, Disk
 from deploy.control.fleet.scaling import BUILDS_MAX, Conditions, Scaler, sessions_to_shed
 from deploy.control.fleet.state import Node, Placement, Slot
 from deploy.control.service.channel import NodeLoad, Shed, StorageState
@@ -39,15 +39,15 @@ class Region:
     def run(self, seconds: int = 100, **changes: object) -> tuple[int, int]:
         """Return the numbers of (gateways, storage nodes) after this time."""
         vars(self).update(changes)
-        up = dict.fromkeys(HOSTS.keys() - self.silent, self.free_bytes)
-        capacity = Capacity(HOSTS, dict.fromkeys(HOSTS, 0), up.keys() - self.unwanted, self.unwanted)
+        up = dict.fromkeys(HOSTS.keys() - self.silent, Disk(self.free_bytes, self.free_bytes))
+        capacity = Capacity(HOSTS, dict.fromkeys(HOSTS, 0), up.keys() - self.unwanted, self.unwanted, up)
         for _ in range(seconds):
             self.now += 1
             storage = {
                 node.name: StorageState(int(node.state != "leaving"), is_complete=self.is_built and node.host in up)
                 for node in self.nodes("storage")
             }
-            fleet = Conditions(self.now, capacity, up, {}, dict.fromkeys(HOSTS, self.build_count), self.load_of)
+            fleet = Conditions(self.now, capacity, {}, dict.fromkeys(HOSTS, self.build_count), self.load_of)
             member = NodeLoad(size_bytes=self.size_bytes, storage=storage)
             self.placement = self.scaler.step(self.placement, member, fleet)
             assert all(HOSTS[node.host].region == "e" for node in self.placement.extras)
@@ -76,7 +76,8 @@ def test_gateways_follow_the_load_and_wait_for_their_sessions() -> None:
 def test_storage_nodes_follow_the_size() -> None:
     region = Region()
     counts = [region.run(size_bytes=size * GIB)[1] for size in (9, 10, 15, 100, 14, 13, 7, 6)]
-    assert counts == [0, 2, 3, 4, 4, 3, 2, 0]
+    assert counts == [0, 2, 3, 5, 4, 3, 2, 0]
+    assert region.run(size_bytes=2000 * GIB) == (0, 5)  # twice the room of any host
 
 
 @pytest.mark.parametrize(
@@ -87,7 +88,7 @@ def test_storage_nodes_follow_the_size() -> None:
         ({}, {"uses_columns": True}),
         ({}, {"client_count": 1}),
         ({}, {"build_count": BUILDS_MAX}),
-        ({}, {"size_bytes": 600 * GIB}),
+        ({}, {"size_bytes": 2600 * GIB}),
     ],
 )
 def test_what_prevents_growth(settings: dict[str, int], facts: dict[str, Any]) -> None:

@@ -1,0 +1,72 @@
+"""Decides when the members of a cluster give up their tables. This module does no I/O.
+
+    full ──large, and safe──▶ converting ──safe, and gateways ready: one member at a time──▶ ranged
+
+A cluster is *safe* while the archive has all its keys, and each of its regions has every range in two zones. There is
+no way back. From `converting` on, `scaling` treats the storage nodes as the only copies.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection
+
+from msgspec.structs import replace
+
+from deploy.control.fleet.placement import Capacity
+from deploy.control.fleet.state import Node, Placement
+from deploy.control.service.channel import NodeLoad
+
+DISK_PARTS = 4
+"""A cluster is converted when its tables are this part of the smallest disk of its members."""
+
+
+def full_bytes_max(placement: Placement, capacity: Capacity) -> float:
+    """Return the size from which a cluster is converted, or infinity unless its members' hosts have an archive."""
+    hosts = [node.host for node in placement.nodes if node.slot.role == "full"]
+    if not all(capacity.hosts[name].backup_target for name in hosts):
+        return math.inf
+    sizes = [capacity.disks[name].total_bytes for name in hosts if name in capacity.disks]
+    return min(filter(None, sizes), default=math.inf) / DISK_PARTS
+
+
+def obstacle(placement: Placement, member: NodeLoad, capacity: Capacity) -> str:
+    """Return why a member must keep its tables according to its report, or ""."""
+    if not member.is_current:
+        return "a member lacks a quorum"
+    # A host of an earlier release would write the placement back without its layout.
+    if len({host.release for host in capacity.hosts.values()}) > 1:
+        return "the hosts have different releases"
+    if not member.is_archived:
+        return "its archive is incomplete"
+    if not member.storage.keys() <= {node.name for node in placement.extras}:
+        return "a storage node is being removed"
+    safe = {node.slot for node in placement.extras if node.name in member.storage and member.storage[node.name].is_safe}
+    for slot in placement.slots_of("storage"):
+        if slot not in safe:
+            return f"some range is not in two zones of {slot.region}"
+    return ""
+
+
+def next_placement(
+    placement: Placement, capacity: Capacity, load_of: Callable[[Node], NodeLoad], idle: Collection[Node]
+) -> Placement:
+    """Take the next step for a cluster that is converting, if one is due.
+
+    Args:
+        idle: The members whose remaining sessions have long been idle. A restart ends those that cannot move.
+    """
+    members = [node for node in placement.nodes if node.slot.role == "full"]
+    if any(node.state != "member" or not capacity.is_up(node.host) for node in placement.nodes):
+        return placement  # a restart could cost the quorum
+    if any(not load_of(node).is_current or (load_of(node).has_tables and not node.has_tables) for node in members):
+        return placement
+    if not any(node.has_tables for node in members):
+        return replace(placement, layout="ranged")
+    ready = {node.slot for node in placement.extras if node.state == "member" and load_of(node).is_ready}
+    for node in reversed(members) if ready.issuperset(placement.slots_of("gateway")) else ():
+        is_free = not load_of(node).client_count or node in idle or capacity.is_filling(node.host)
+        if node.has_tables and is_free and not obstacle(placement, load_of(node), capacity):
+            nodes = [replace(each, has_tables=False) if each == node else each for each in placement.nodes]
+            return replace(placement, nodes=tuple(nodes))
+    return placement
