@@ -42,6 +42,7 @@ SCHEMA = """
     CREATE TABLE scratch (id int PRIMARY KEY);
     INSERT INTO scratch VALUES (1), (2)
 """
+KEEP_ALL = {"conflict_window_seconds": "1", "retention_hours": "0"}
 NewNode = Callable[..., Server]
 
 
@@ -60,7 +61,7 @@ def new_node(tmp_path: Path) -> Iterator[NewNode]:
                 pytest.skip("unshare is not installed")
             if holder.stdout is None or not holder.stdout.readline():
                 pytest.skip("may not mount a small file system here")
-            node = Server(Path(f"/proc/{holder.pid}/root{mount}"), conflict_window_seconds="1", **settings)
+            node = Server(Path(f"/proc/{holder.pid}/root{mount}"), **{**KEEP_ALL, **settings})
             node.log = tmp_path / f"{name}.log"
             stack.callback(node.kill)
             return node
@@ -319,3 +320,32 @@ def test_a_derived_index_that_does_not_fit_is_refused(new_node: NewNode) -> None
         with pytest.raises(psycopg.errors.DiskFull):
             connection.execute(f"CREATE INDEX ON t ({', '.join(['b'] * 32)})")
         assert connection.execute("SELECT count(*) FROM t").fetchall() == [(10_000,)]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("has_archive", [False, True])
+def test_default_history_never_fills_the_disk(new_node: NewNode, tmp_path: Path, has_archive: bool) -> None:
+    """The updates write more than the disk's room, twice: as events and as row versions. All are within the window."""
+    defaults = {"conflict_window_seconds": "300", "retention_hours": "24"}
+    node = new_node("n1", **defaults, archive=str(tmp_path / "archive") * has_archive)
+    node.module = "tests.cluster.quick_retention"
+    node.start()
+    prepare(node)
+    rows, warned, began = {}, set(), time.monotonic()
+    with node.connect() as connection:
+        for number in range(110):
+            status = status_of(node)
+            assert status.journal_begins == 1 or "The journal has" in warned
+            assert not status.versions_begin_at or "Old row version" in warned
+            warned |= {each[:15] for each in status.problems}
+            rows[number % 3] = payload = os.urandom(750_000)
+            connection.execute(
+                "INSERT INTO kept VALUES (%s, %b) ON CONFLICT (id) DO UPDATE SET payload = excluded.payload",
+                (number % 3, payload),
+            )
+        assert dict(connection.execute("TABLE kept").fetchall()) == rows
+        assert connection.execute("SELECT wal_status FROM pg_replication_slots").fetchall() == [("lost",)]
+    print(f"82 MB of updates in {time.monotonic() - began:.0f} s; {status.disk_room_bytes} bytes of room are left")
+    assert node.stop() == 0
+    assert (node.data / "base").exists() != has_archive
+    verify(node, tmp_path)

@@ -84,7 +84,7 @@ async def run_command(store: ClusterStore, cluster: Cluster, *words: str, target
         )
         assert process.stdout is not None
         try:
-            async with asyncio.timeout(None if target else COMMAND_SECONDS_MAX):
+            async with asyncio.timeout(None if target and words[0] != "check" else COMMAND_SECONDS_MAX):
                 output = (await read_end(process.stdout)).decode(errors="replace")
                 await process.wait()
         except TimeoutError:

@@ -136,8 +136,9 @@ class Maintenance:
 
         is_paused = is_awake and not supervisor.is_running(identifier)
         words = ["check", data_option(store, cluster), *["--running"] * is_awake]
+        archive = self._settings.archive_of(cluster.backup_folder)  # it may replace the base snapshot
         async with supervisor.awake(identifier) if is_paused else contextlib.nullcontext():
-            command = asyncio.create_task(run_command(store, cluster, *words))
+            command = asyncio.create_task(run_command(store, cluster, *words, target=archive))
             try:
                 while not (has_changed() or command.done()):
                     await asyncio.wait([command], timeout=_POLL_SECONDS)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from deploy.server import confinement
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import Base
 from deploy.server.backup.parts import Part, read_parts
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.prune import read_backup
-from deploy.server.backup.target import BrokeredTarget, open_target
+from deploy.server.backup.target import open_target
 from deploy.server.config import Config
 from storage.encoding.bounds import ALL_KEYS, Bounds
 
@@ -39,9 +38,7 @@ class ArchiveState(NamedTuple):
 
 def open_archive(config: Config, *, decrypts: bool = True) -> EncryptingTarget:
     """Open a node's archive. Raise EncryptionError if it `decrypts` and the KMS refuses."""
-    address = config.archive.archive
-    store = BrokeredTarget(address, "") if confinement.current else open_target(address)
-    target = EncryptingTarget(store, config.archive.archive_encrypt_to)
+    target = EncryptingTarget(open_target(config.archive.archive), config.archive.archive_encrypt_to)
     return target.with_kms_keys() if decrypts else target
 
 

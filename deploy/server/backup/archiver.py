@@ -21,7 +21,7 @@ from deploy.server.backup.archive import ArchiveState, open_archive
 from deploy.server.backup.create import RELIST_SECONDS, BackupWriter, read_mark
 from deploy.server.backup.listing import chain_to
 from deploy.server.backup.prune import expire
-from deploy.server.backup.status_file import DAY_SECONDS, write_record
+from deploy.server.backup.status_file import DAY_SECONDS, recorded_address, write_record
 from deploy.server.backup.threads import PacedThread
 from deploy.server.config import Config
 from journal.errors import BorealError
@@ -111,6 +111,7 @@ class Archiver:
         self._writer: BackupWriter | None = None
         self._goal: tuple[int, float] | None = None  # a position that the archive lacks, and when it was the last
         self._base_after_ns = 0
+        self._is_awaited = self._is_unwritten = False
         self._open_at = self._record_at = 0.0
 
     def start(self) -> None:
@@ -120,6 +121,30 @@ class Archiver:
     def request_base(self, after_ns: int | None = None) -> None:
         """Have a base snapshot taken unless one was begun after a Unix time, by default now."""
         self._base_after_ns = max(self._base_after_ns, time.time_ns() if after_ns is None else after_ns)
+
+    @property
+    def held_after(self) -> int | None:
+        """Return the position after which the member must keep its events.
+
+        It is None if the archive is a directory that the uploader evidently does not share with this host.
+        """
+        is_private = self._is_unwritten and "://" not in self._config.archive.archive and not self._is_uploader()
+        return None if is_private else self.state.position
+
+    @property
+    def lag_seconds(self) -> float:
+        """Return the age of the oldest commit that the archive is not known to have."""
+        is_behind = (position := self.held_after) is not None and position < self._position()
+        return max(time.time() - self.state.current_at, 0.0) if is_behind else 0.0
+
+    def address_for(self, position: int) -> str:
+        """Return the archive's address if the node can rebuild its tables from it at `position` or later, or else ""."""
+        is_usable = self.state.is_readable and max(position, 1) <= (self.held_after or 0)
+        return recorded_address(self._config.archive.archive) if is_usable else ""
+
+    def hurry(self) -> None:
+        """Have a member that does not upload examine the archive at its next step."""
+        self._is_awaited = not self._is_uploader()
 
     async def finish(self) -> None:
         """Upload the last events, unless the archive is failing or that takes longer than `STOP_SECONDS_MAX`."""
@@ -155,7 +180,8 @@ class Archiver:
         if writer is None or writer.is_passive != is_passive:
             if (writer := self._open(is_passive)) is None:
                 return
-        elif time.monotonic() - writer.listed_at > (RELIST_SECONDS if is_behind else IDLE_SECONDS):
+        elif self._is_awaited or time.monotonic() - writer.listed_at > (RELIST_SECONDS if is_behind else IDLE_SECONDS):
+            self._is_awaited = False
             writer.refresh()
         if not is_passive:
             writer.base_after_ns = self._base_after_ns
@@ -174,7 +200,7 @@ class Archiver:
         self._open_at = time.monotonic() + RETRY_SECONDS[0]
         target = open_archive(self._config, decrypts=False)
         if is_passive and read_mark(target) is None:
-            self.state = ArchiveState(current_at=self.state.current_at)
+            self.state, self._is_unwritten = ArchiveState(current_at=self.state.current_at), True
             return None
         self._writer = BackupWriter(target, self._directory, is_passive=is_passive)
         return self._writer
@@ -190,6 +216,8 @@ class Archiver:
             current_at, self._goal = now, None
         elif self._goal is None or last >= self._goal[0]:
             current_at, self._goal = self._goal[1] if self._goal else current_at, (position, now)
+        goal, newest = self._goal or (0, now), writer.newest.last if writer.newest is not None else 0
+        self._is_unwritten = writer.is_passive and newest < goal[0] and now - goal[1] > IDLE_SECONDS
         if current_at != self.state.current_at and time.monotonic() > self._record_at:
             self._record_at = time.monotonic() + RELIST_SECONDS
             try:

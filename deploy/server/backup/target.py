@@ -95,7 +95,7 @@ def open_target(address: str) -> Target:
     Raises:
         BackupError: The address is invalid or requires a package that is not installed.
     """
-    if confinement.current and confinement.current.backup_token:
+    if confinement.current:
         return BrokeredTarget(address, confinement.current.backup_token)
     if "://" not in address:
         return DirectoryTarget(Path(address))

@@ -22,7 +22,7 @@ from hypothesis import strategies as st
 
 from journal.adjudication import adjudicator as adjudication
 from journal.adjudication import generations
-from journal.adjudication.adjudicator import Adjudicator, relations_of
+from journal.adjudication.adjudicator import Adjudicator, floor_id, relations_of
 from journal.adjudication.staging import StagedTransaction
 from journal.event import (
     Event,
@@ -546,3 +546,30 @@ def test_a_member_that_lacks_fragments_does_not_renew_the_snapshot(has_some: boo
     assert asyncio.run(renew(adjudicator, header, staged)) == 10
     header.fragments += 1
     assert asyncio.run(renew(adjudicator, header, staged if has_some else None)) == 0
+
+
+@pytest.mark.parametrize("window_us", [25, 55, 1000])
+def test_verdicts_do_not_depend_on_what_is_removed_below_a_floor(window_us: int) -> None:
+    """The events are at 10 to 60. The one at 40 writes the key, and the one at 50 sets the floor to 30."""
+    writes = [(KEY, b"v", int(WriteKind.UPDATE))]
+    events = [
+        Event(n, 10 * n, n, (0, "", ""), [floor_id(30)] * (n == 5), [], 0, False, [], False, writes * (n == 4))
+        for n in range(1, 7)
+    ]
+
+    def restarted(removed: int) -> Adjudicator:
+        def history(after: int, through: int) -> list[Event]:
+            return [each for each in events if max(after, removed) < each.commit_ts <= through]
+
+        return Adjudicator(
+            position=6, commit_ts=60, window_us=window_us, history=history, removed_through=lambda: removed
+        )
+
+    for snapshot in range(0, 61, 5):
+        running = Adjudicator(window_us=window_us)
+        running.restore(events)
+        expected = Outcome.TOO_OLD if snapshot < 30 else Outcome.CONFLICT if snapshot < 40 else Outcome.COMMITTED
+        for each in (running, *map(restarted, (0, 10, 30))):
+            assert each.judge(Proposal(99, snapshot, writes), 61).outcome == expected
+    assert asyncio.run(renew(restarted(30), Proposal(99, 20), None)) == 20
+    assert asyncio.run(renew(restarted(0), Proposal(99, 20), None)) == (20 if window_us == 25 else 60)

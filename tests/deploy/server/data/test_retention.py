@@ -82,7 +82,7 @@ def test_choose_matches_its_specification(
 
 
 @contextmanager
-def running(directory: Path, *, crash: bool = False, **settings: float) -> Iterator[Node]:
+def running(directory: Path, *, crash: bool = False, **settings: object) -> Iterator[Node]:
     """Run a node with minimal journal retention on its own thread."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
@@ -91,9 +91,8 @@ def running(directory: Path, *, crash: bool = False, **settings: float) -> Itera
         data_directory=str(directory),
         pg_port=0,
         http_port=0,
-        conflict_window_seconds=1,
         journal_segment_bytes=64 << 10,
-        **{"retention_hours": 1e-4, "journal_retention_hours": 1e-4, **settings},  # type: ignore[arg-type]
+        **{"conflict_window_seconds": 1, "retention_hours": 1e-4, "journal_retention_hours": 1e-4, **settings},  # type: ignore[arg-type]
     )
 
     async def make() -> Node:
