@@ -138,7 +138,7 @@ class Archiver:
         return max(time.time() - self.state.current_at, 0.0) if is_behind else 0.0
 
     def address_for(self, position: int) -> str:
-        """Return the archive's address if the node can rebuild its tables from it at `position` or later, or else ""."""
+        """Return the archive's address if the tables can be rebuilt from it at `position` or later, or else ""."""
         is_usable = self.state.is_readable and max(position, 1) <= (self.held_after or 0)
         return recorded_address(self._config.archive.archive) if is_usable else ""
 
