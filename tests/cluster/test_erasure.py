@@ -30,6 +30,7 @@ from deploy.server.admin.api import borrow_checkpoint
 from deploy.server.data.verify import verify_directory
 from deploy.server.monitoring.status import fetch_status
 from deploy.tools.cli.main import main
+from journal.log.compression import load_zstd
 from loadtest.target import foreign_environment
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
 from tests.cluster.test_slots import following
@@ -92,6 +93,8 @@ class Markers(defaultdict[str, str]):
         for path in directory.rglob("*"):
             with suppress(FileNotFoundError):
                 content = path.read_bytes().rstrip(b"\0") if path.is_file() else b""
+                if ".zst_" in path.name:
+                    content = load_zstd().decompress(path.read_bytes())
                 for purpose, marker in self.items():
                     if any(marker[start : start + 12].encode() in content for start in (4, 24, 44)):
                         found[purpose].add(str(path.relative_to(directory)))

@@ -208,7 +208,8 @@ def takeover() -> None:
         ("use_kms", f"file:{KMS_KEY}", bytes(64), True),
         ("write_note", "cluster.json", ""),
         ("write_note", "wake-at", "nan"),
-        ("list_objects", "", "events"),
+        ("list_objects", "guessed", "events"),
+        ("list_objects", "", ".."),
         ("_file",),
     ):
         assert "Refusal" in hostile.attack(f"confinement.call(object, *{arguments})"), arguments

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+import time
 import uuid
 from collections.abc import Sequence
 from datetime import timedelta
@@ -30,6 +31,7 @@ RETRY_SECONDS = 30
 UPLOADS_MAX = 4
 """Maximum number of 5 MB upload parts held in memory at a time."""
 _UNFINISHED = ".unfinished-"
+_ABANDONED_SECONDS = 600.0
 
 
 class BackupError(BorealError):
@@ -153,8 +155,14 @@ class DirectoryTarget:
         return sorted(found)
 
     def remove(self, names: Sequence[str]) -> None:
-        for name in names:
-            path = self._path / name
+        """Delete objects, and what killed writers have left beside them, which may have erased rows."""
+        paths = [self._path / name for name in names]
+        for folder in {path.parent for path in paths}:
+            with contextlib.suppress(FileNotFoundError):  # an upload has just finished
+                for left in folder.glob(f"{_UNFINISHED}*"):
+                    if left.stat().st_mtime < time.time() - _ABANDONED_SECONDS:
+                        paths.insert(0, left)
+        for path in paths:
             try:
                 path.unlink(missing_ok=True)
             except OSError as error:

@@ -125,3 +125,17 @@ def test_a_branch_by_root_reads_only_what_the_account_may_read(tmp_path: Path) -
             run_branch("forged")
     assert [(each, each.stat().st_uid) for each in tmp_path.rglob("ca.key")] == []
     assert honest_status == 0
+
+
+def test_a_node_reads_its_own_archive_and_writes_only_as_its_uploader(tmp_path: Path) -> None:
+    service = Mock(open_target=open_target, archive_of=lambda folder: str(tmp_path / folder))
+    service.isolation.uploaders = {"other"}
+    for folder in ("own", "other"):
+        EncryptingTarget(open_target(str(tmp_path / folder))).put(f"events/{folder}", [b""])
+    call = broker._Call(service, Mock(identifier="own", backup_folder="own"), [], Mock())
+    with pytest.raises(PermissionError):
+        call.remove_objects("", ["events/own"])
+    assert [item.name for item in call.list_objects("", "")] == ["events/own"]
+    service.isolation.uploaders = {"own"}
+    call.remove_objects("", ["events/own"])
+    assert not call.list_objects("", "")

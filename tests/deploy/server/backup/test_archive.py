@@ -87,9 +87,12 @@ def test_files_are_shared_replaced_and_deleted_without_the_secret_key(
 def test_erasure_reaches_files_that_no_manifest_names(server: Server, tmp_path: Path) -> None:
     BackupWriter(target := opened(tmp_path), server.data)
     target.put_checked(f"{FILES}/abc-{time.time_ns() - 1000}", "", [b"private"])
+    (left := tmp_path / FILES / ".unfinished-1").touch()
+    os.utime(left, (0, 0))
     assert predates_erasure(target, 0, finished_us := time.time_ns() // 1000)
     assert files_of(target, expire_erased(target, server.data)) == stored_files(target)
     assert not predates_erasure(target, 0, finished_us)
+    assert not left.exists()
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
