@@ -84,6 +84,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
         generation: Increases when a cluster is restored or recovered, and is the same on all its nodes. Connections
             from nodes of another generation are rejected. Unlike `cluster`, it does not affect clients' tokens.
         region: Region of the node. Nodes with the same region share their row locks, so they should be close together.
+        zone: Availability zone of a storage node. A region keeps each range in two zones if it can. Empty means that
+            its `peer_host` is a zone of its own.
         profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
             DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
             limits. Use the same profile on every node.
@@ -118,6 +120,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     cluster: Annotated[str, Meta(min_length=1)] = "boreal"
     generation: Annotated[int, Meta(ge=1)] = 1
     region: str = "local"
+    zone: str = ""
     profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
     locale: str = ""
     commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
@@ -350,16 +353,17 @@ class RetentionSettings(msgspec.Struct, frozen=True):
     """How much history a node keeps, and how much disk space it leaves free.
 
     Attributes:
-        retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
-        journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
-            forever. Older events are removed, also on a node without writes, unless a replication slot or an open
-            transaction needs them.
+        retention_hours: How long superseded row versions remain readable, if the disk has room for them. 0 keeps them
+            forever, and the journal too, even if that fills the disk.
+        journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps as
+            many as the disk has room for. Older events are removed, also on a node without writes, unless a replication
+            slot or an open transaction needs them.
         journal_bytes_max: Maximum total size of the events in the journal. The oldest are removed first, regardless of
             age. 0 means no limit.
         disk_reserve_bytes: Free disk space at which a member refuses writes (see docs/guides/disk-space.md). -1 means 1
             GiB, or a quarter of a file system that is smaller than 4 GiB. With 0, writes go on until the disk is full.
         slot_bytes_max: How far a replication slot may fall behind, in bytes of events, before it is invalidated. Events
-            that it needs from the last `retention_hours` are always kept. Corresponds to PostgreSQL's
+            that it needs from the last `retention_hours` are kept if the disk has room. Corresponds to PostgreSQL's
             max_slot_wal_keep_size.
     """
 

@@ -41,10 +41,12 @@ class FreeSpace:
 
     Attributes:
         measure: Returns this member's room in bytes, which is negative while it uses its reserve.
+        measure_storage: Returns the same for the fullest storage node that shares its disk. It counts like a quorum's.
         reserve_bytes: The size of this member's reserve.
         voters: Returns the names of the voting members.
         disk_bytes: How much more a quorum can store, as of the last `refresh`.
         left_bytes: The same within the quota, less what was ordered since.
+        pacing_bytes: The room by which writers are paced while old events leave the disk, or 0 if they are not.
     """
 
     def __init__(self, own: str, monotonic: Callable[[], float]) -> None:
@@ -53,8 +55,9 @@ class FreeSpace:
         self._reports: dict[str, _Report] = {}
         self._spent_bytes = 0
         self.measure: Callable[[], int] = lambda: UNLIMITED
+        self.measure_storage: Callable[[], int] = lambda: UNLIMITED
         self.voters: Callable[[], Collection[str]] = lambda: (own,)
-        self.reserve_bytes = 0
+        self.reserve_bytes = self.pacing_bytes = 0
         self.left_bytes = self._granted_bytes = self._own_bytes = self._quorum_bytes = UNLIMITED
         self.disk_bytes = self._quota_end = self._spare_end = UNLIMITED
         self._knows_quorum = False
@@ -96,6 +99,12 @@ class FreeSpace:
         rooms = (self.quota_bytes, *map(self.room_bytes, (self._own, *self._reports)))
         return min(room for room in rooms if room is not None)
 
+    def pace(self, own_bytes: int, journal_bytes: int) -> None:
+        """Set `pacing_bytes`, given this member's room and the size of its events. A full member slows no writer."""
+        now = self._monotonic()
+        rooms = [own_bytes, *(each.room_bytes for each in self._reports.values() if now - each.at <= FRESH_SECONDS)]
+        self.pacing_bytes = min([room for room in rooms if 0 < room < 2 * journal_bytes], default=0)
+
     def is_full(self, name: str) -> bool:
         """Check whether a member is known to have no room."""
         room = self.room_bytes(name)
@@ -111,6 +120,7 @@ class FreeSpace:
         self._quorum_bytes = min(quorum, default=UNLIMITED)
         # A leader cannot pause, so it stops where another member would.
         self.disk_bytes = min(self._quorum_bytes, self._own_bytes + self.reserve_bytes // 2 if leads else UNLIMITED)
+        self.disk_bytes = min(self.disk_bytes, self.measure_storage())
         self._spent_bytes = self._spent()
         self.left_bytes = self._granted_bytes = min(self.disk_bytes, self._quota_end - self._spent_bytes)
 

@@ -8,8 +8,8 @@ A view's bounds never change. A split builds two new views from hard links (`sto
 old one keeps serving, and a merge builds one from two. Splits, merges, moves and repairs are therefore one procedure,
 and none has a state to recover after a crash.
 
-A view that is damaged, or whose next events no member has, is replaced like a missing one, and the node's other ranges
-do not notice. It stays on disk until its replacement is current.
+A view that is damaged, or whose next events neither a member nor the archive has, is replaced like a missing one, and
+the node's other ranges do not notice. It stays on disk until its replacement is current.
 
 The map alone never justifies a deletion: it calls a replica serving for some time after its node has died, and forever
 if it was the last. The node therefore asks the others (`SERVED`). They answer only for ranges that their own map gives
@@ -58,7 +58,14 @@ from storage.ranges.range_map import (
     StorageNodeRecord,
 )
 from storage.ranges.read_requests import REPORT, SERVED
-from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, join_copies, obtain_files, trim_copy
+from storage.ranges.replica_builder import (
+    BEHIND_PAUSE_SECONDS,
+    RangeArchive,
+    join_copies,
+    obtain_files,
+    replay_archived,
+    trim_copy,
+)
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room, room_bytes
@@ -92,11 +99,13 @@ class StorageLimits(NamedTuple):
         cache_bytes: For all ranges together: half for RocksDB's blocks, and half for rows and pages. Memtables take up
             to another quarter.
         retention_us: How long old versions are kept, or 0 to keep them forever.
+        reserve_bytes: On a shared disk, the free space at which the leader refuses new rows, or else 0.
     """
 
     cache_bytes: int = 64 << 20
     range_bytes_max: int = 1 << 30
     retention_us: int = 0
+    reserve_bytes: int = 0
 
 
 class _Replica:
@@ -131,6 +140,8 @@ class StorageNode:
     Attributes:
         range_map: The map as of the system view's frontier.
         views: The views that may be read, up to their own frontiers. They overlap during a split or a merge.
+        archive: Provides the ranges and events that no other node has. Set it before `start`.
+        forced_us: Returns the timestamp (µs) before which old versions are given up for lack of disk space.
         on_progress: Callbacks that run when a frontier has advanced or `views` has changed. They must not raise.
         on_closing: Callbacks that receive a view just before it is closed. They must release its scans.
     """
@@ -165,12 +176,15 @@ class StorageNode:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._holds: dict[Hashable, int] = {}
         self._horizon = 0
+        self._prefixes: tuple[object, set[bytes]] = None, set()  # catalogs, and their `live_prefixes`
         self._ticked_at = client.environment.clock.monotonic()
         self._changed = asyncio.Event()
         self._edges: list[bytes] = []
         self._routes: list[StorageView | None] = [None]  # for the keys below each edge, and above the last
         self.range_map = RangeMap.read(system_view.store, system_view.snapshot)
         self.views: tuple[StorageView, ...] = ()
+        self.archive: RangeArchive | None = None
+        self.forced_us: Callable[[], int] = int
         self.on_progress: list[Callable[[], None]] = []
         self.on_closing: list[Callable[[StorageView], None]] = []
 
@@ -241,16 +255,21 @@ class StorageNode:
     @property
     def room_bytes(self) -> int:
         """Return how much more the disk can take before its reserve, once the memtables have been written."""
-        return max(room_bytes(self._files.folder) - sum(view.files.memtable_bytes for view in self._replicas), 0)
+        room = room_bytes(self._files.folder) - sum(view.files.memtable_bytes for view in self._replicas)
+        shared = self._limits.reserve_bytes
+        return max(room - shared, min(room, shared // 8), 0)  # gateways must still pass deletions on to the leader
 
     def report(self) -> StorageReport:
         """Describe the node's copies, and start searching for the middle key of any that is too large."""
         reports = []
+        if self._prefixes[0] is not (catalogs := self._system_view.catalogs):
+            self._prefixes = catalogs, range_sizes.live_prefixes(catalogs)
         for view, replica in [*self._replicas.items()]:
             if replica.is_outdated:
                 continue
             try:
                 size, load_key = range_sizes.size_bytes(view), replica.load.dividing_key(view)
+                live = sum(count for prefix, count in view.sizes.version_bytes().items() if prefix in self._prefixes[1])
             except NodeFatal as error:
                 self._on_error(view, error)
                 continue
@@ -263,10 +282,12 @@ class StorageNode:
             durable = replica.durable_position if replica.is_checked else 0
             low, high = view.bounds
             load = replica.load.reads_per_second, replica.load.writes_per_second, load_key
-            reports.append(ReplicaReport(low, high, position, durable, replica.is_current, size, middle, *load))
+            reports.append(ReplicaReport(low, high, position, durable, replica.is_current, size, middle, *load, live))
         total, _, free = shutil.disk_usage(self._files.folder)
         position, has_feed = self._system_view.frontier.position, self._client.has_quorum
-        return StorageReport(position, total, free, tuple(reports), has_feed)
+        if reserve_bytes := self._limits.reserve_bytes:
+            free = max(free - sum(view.files.memtable_bytes for view in self._replicas), 0)
+        return StorageReport(position, total, free, tuple(reports), has_feed, reserve_bytes)
 
     def _served(self) -> list[Bounds]:
         """Return the ranges that the map gives to this node, and that a current view covers."""
@@ -438,10 +459,21 @@ class StorageNode:
             except ConnectionError as error:
                 logger.warning("could not read past events: %s", error)
             except EventsUnavailable as error:
-                if concerned := self._still_open(concerned):
+                if await self._replay_archived(self._still_open(replicas)):
+                    delay_seconds = 0
+                elif concerned := self._still_open(concerned):
                     oldest = min(concerned, key=lambda each: each.view.frontier.position)
                     replicas, delay_seconds = [each for each in replicas if each is not oldest], 0
                     self._on_outdated(oldest, error)
+
+    async def _replay_archived(self, replicas: list[_Replica]) -> bool:
+        """Advance the replica that lags most with events from the archive, and return whether it has advanced."""
+        if self.archive is None or not replicas:
+            return False
+        replica = min(replicas, key=lambda each: each.view.frontier.position)
+        before = replica.view.frontier.position
+        await asyncio.wait([self._spawn_for(replica, replay_archived(self._client, self.archive, replica.view))])
+        return replica.view.frontier.position > before
 
     def _still_open(self, replicas: list[_Replica]) -> list[_Replica]:
         return [each for each in replicas if each.view in self._replicas]
@@ -700,7 +732,7 @@ class StorageNode:
                 await join_copies(client, pieces, path)
                 return f"ranges {' and '.join(str(view.bounds) for view, _ in pieces)}"
         async with self._copies:
-            origin = await obtain_files(client, self.range_map, bounds, path, skipped)
+            origin = await obtain_files(client, self.archive, self.range_map, bounds, path, skipped)
             await trim_copy(client, path, bounds, derived_us, verifies=True)
             return origin
 
@@ -754,7 +786,7 @@ class StorageNode:
         return min(self._holds.values(), default=self._system_view.snapshot)
 
     async def _kept_since(self) -> int:
-        return self._horizon
+        return max(self._horizon, self.forced_us())
 
     async def _update_horizon(self) -> None:
         while self._limits.retention_us:

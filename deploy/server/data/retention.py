@@ -12,6 +12,14 @@ Where whole segments are too coarse, on a quiet node and for an erasure (`deploy
 at a time, and the Raft log is emptied too. The journal needs events by its own time, which stands still without
 commits, so this may commit an empty transaction.
 
+**The disk is a limit too.** The journal may take half of the room that there would be without it. On a disk that many
+clusters share, the largest journal therefore shrinks first. To meet that limit, the member shortens the conflict window
+(`Replica.commit_floor`), and as a last resort invalidates lagging slots.
+
+**With an archive,** events stay until they have been uploaded and read back. If the nodes can read it, its manifests
+replace the base snapshot, the default age limit is a day, and slots and storage nodes that hold too much of the disk
+are left to fetch their events from it.
+
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.
 """
@@ -20,19 +28,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
+from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.space_recovery import SpaceRecovery
+from deploy.server.data.view_consumer import ARCHIVED_NAME, archive_of
+from journal.durable_files import replace_file
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
 from journal.log.event_segments import RetentionPoint
 from journal.runtime.replica import Replica
-from storage.base_snapshot import advance, open_base, rebuild
+from storage.base_snapshot import advance, discard, link_files, open_base, rebuild, remove_unfinished
 from storage.encoding.bounds import ALL_KEYS
 from storage.erasure import erase_view, erased_us
 from storage.ranges.range_map import DURABLE_EVENTS_MIN, MapFollower, RangeMap
@@ -49,6 +59,14 @@ OVERDUE_SHARE = 0.1
 OVERDUE_US_MIN = 60_000_000
 """The log is cut when its oldest event exceeds the age limit by this share, and by at least this time."""
 SKEW_US_MAX = 60_000_000
+DISK_SHARE = 0.5
+SLOTS_FILL_MAX = 1.5
+"""Slots, and with an archive also storage nodes, may hold the journal up to this multiple of the disk's limit."""
+WINDOW_US_MIN = 40_000_000
+"""The shortest conflict window. Gateways renew snapshots of half this age before they commit."""
+ARCHIVED_AGE_US = 86_400_000_000
+ARCHIVE = "the archive, which does not have them yet"
+SLOT = "a replication slot"
 RECENT = "recent transactions (conflict_window_seconds)"
 BASE_IN_USE = "a backup, `boreal data verify` or another member, which is reading the base snapshot"
 LOOP_SHARE = 0.15
@@ -86,6 +104,17 @@ class RetentionHold(NamedTuple):
     def forbids(self, place: RetentionPoint) -> bool:
         """Check whether the log must not start at this point."""
         return place.lsn > self.lsn or place.commit_ts > self.commit_ts or place.position > self.position
+
+
+class Archive(Protocol):
+    """What retention needs of `deploy.server.backup.archiver.Archiver`, which documents the members."""
+
+    @property
+    def held_after(self) -> int | None: ...
+
+    def address_for(self, position: int) -> str: ...
+
+    def hurry(self) -> None: ...
 
 
 class RetainedEvents(NamedTuple):
@@ -158,9 +187,13 @@ class Retention:
 
     Attributes:
         recovery: Provides the base snapshot when the disk has no room to advance it.
+        disk: Limits the journal's size, unless it is None.
+        give_up_slots: Starts invalidating the slots that need events from before a timestamp (µs).
     """
 
     recovery: SpaceRecovery | None = None
+    disk: DiskSpace | None = None
+    archive: Archive | None = None
 
     def __init__(
         self,
@@ -180,6 +213,7 @@ class Retention:
         self._map = None if view is None else MapFollower(view)
         self._view_retention_us = view_retention_us
         self._slots_lsn = slots_lsn
+        self.give_up_slots: Callable[[int], None] = lambda _: None
         self._held_by = ""
         self._base_lock = asyncio.Lock()
         self._lent_until = 0.0
@@ -224,35 +258,120 @@ class Retention:
         """Check whether the base snapshot includes the tables, or only the system keys."""
         return self._view is not None and self._view.bounds == ALL_KEYS
 
+    @property
+    def fill(self) -> float:
+        """Return the journal's size as a share of what the disk allows."""
+        size_bytes = self._log.file_bytes
+        return 0.0 if self.disk is None else size_bytes / self.disk.history_bytes_max(size_bytes, DISK_SHARE)
+
     async def run(self) -> None:
-        """Remove old events periodically until canceled. Return immediately if there are no limits."""
-        while self._limits != Limits():
+        """Remove old events periodically until canceled."""
+        while True:
             await asyncio.sleep(CHECK_SECONDS)
-            beginning, self._held_by = self._choose()
-            if beginning is None:
-                if self._held_by == RECENT and self._log.commit_ts < self.now_us() - self._keeper.kept_us:
-                    await self._replica.commit_nothing()  # on a full disk, no other commit moves the journal's time
-                await self._cut_overdue()
-                continue
+            try:
+                await self._tend_base()
+                await self._enforce_limits()
+                if self.fill > 1:
+                    await self._free_disk()
+            except OSError as error:
+                self._held_by = f"a file that could not be written: {error}"
+
+    def _archive_for(self, position: int) -> str:
+        return "" if self.archive is None else self.archive.address_for(position)
+
+    @property
+    def _age_us(self) -> int:
+        """Return the age limit in force. It is never less than that of row versions, whose events CDC and undo read."""
+        if self._limits.age_us or not self._view_retention_us or not self._archive_for(self._log.first_position - 1):
+            return self._limits.age_us
+        return max(ARCHIVED_AGE_US, self._view_retention_us)
+
+    async def _tend_base(self) -> None:
+        """Delete the base snapshot once the archive replaces it, and create it again if that is no longer used."""
+        log, current = self._log, archive_of(self._path.parent)
+        if self._view is None or log.first_position == 1 or self._base_lock.locked():
+            return
+        start = RetentionPoint(log.first_position - 1, log.retained_after, log.first_lsn)
+        is_abandoned = current and (self.archive is None or self.archive.held_after is None)
+        if (
+            is_abandoned or self._archive_for(start.position) not in ("", current)
+        ) and time.monotonic() > self._retry_at:
             async with self._base_lock:
-                if await self._prepare(beginning):
-                    await self._keeper.remove_events(beginning)
-                    logger.info("the journal now begins at position %d", beginning.position + 1)
-                    continue
+                if not await self._prepare(start):
+                    self._retry_at = time.monotonic() + RETRY_SECONDS
+
+    async def _enforce_limits(self) -> None:
+        beginning, self._held_by = self._choose()
+        if beginning is None:
+            if self._held_by == RECENT and self._log.commit_ts < self.now_us() - self._keeper.kept_us:
+                await self._replica.commit_nothing()  # on a full disk, no other commit moves the journal's time
+            await self._cut_overdue()
+        elif not await self._remove(beginning):
             await asyncio.sleep(RETRY_SECONDS)
+
+    async def _remove(self, beginning: RetentionPoint) -> bool:
+        """Remove whole segments. Return False if the base snapshot could not be updated."""
+        async with self._base_lock:
+            if not await self._prepare(beginning):
+                return False
+            if beginning.commit_ts <= self._keeper.removable_through:  # a catch-up makes the member forget the floor
+                await self._keeper.remove_events(beginning)
+                logger.info("the journal now begins at position %d", beginning.position + 1)
+            return True
+
+    async def _free_disk(self) -> None:
+        """Remove the oldest events, as far as their holders allow, until the journal fits the disk."""
+        log, fill = self._log, self.fill
+        if not await self._is_written():
+            return
+        wanted_lsn = log.written_lsn - round((log.written_lsn - log.first_lsn) / fill)
+        latest_us = self.now_us() - min(WINDOW_US_MIN, self._keeper.kept_us)
+        points = [point for point in log.segment_ends(wanted_lsn) if point.commit_ts <= latest_us]
+        if not points:
+            return
+        wanted = points[-1]
+        if self._keeper.removable_through < wanted.commit_ts:
+            await self._replica.commit_floor(wanted.commit_ts)
+        if fill > SLOTS_FILL_MAX and self._holder(points[0]) == SLOT:
+            self.give_up_slots(points[0].commit_ts + 1)
+        await self._record_storage_progress(wanted)
+        await self._is_written()
+        self._held_by = self._holder(wanted)
+        if point := next((each for each in reversed(points) if not self._holder(each)), None):
+            logger.warning("disk space is short: removing the events up to position %d", point.position)
+            if point not in log.beginnings():
+                self._held_by = await self._cut(point.commit_ts + 1) or self._held_by
+            elif not await self._remove(point):
+                await asyncio.sleep(RETRY_SECONDS)
+
+    async def _is_written(self) -> bool:
+        """Wait briefly until no large event is queued, which a read would write out in one step."""
+        for _ in range(100):
+            if self._log.large_behind:
+                await asyncio.sleep(PAUSE_SECONDS_MAX)
+        return not self._log.large_behind
+
+    async def _record_storage_progress(self, point: RetentionPoint) -> None:
+        """Commit enough events for the placer to record that the storage nodes have passed a point."""
+        if any(hold.position for hold in self._storage_holds()):
+            for _ in range(point.position + DURABLE_EVENTS_MIN - self._replica.frontier.position):
+                await self._replica.commit_nothing()
+
+    def _holder(self, point: RetentionPoint) -> str:
+        holders = [hold.who for hold in self._holds() if hold.forbids(point)]
+        if self.archive is not None and ARCHIVE in holders:
+            self.archive.hurry()
+        return holders[0] if holders else ""
 
     async def _cut_overdue(self) -> None:
         """Enforce the age limit on events whose segment fills too slowly."""
-        age_us = max(self._limits.age_us, self._keeper.kept_us)
+        age_us = max(self._age_us, self._keeper.kept_us)
         before_us = self.now_us() - age_us
-        try:
-            if self._limits.age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
-                self._held_by = await self._cut(before_us)
-                if not self._held_by:
-                    await self._seal_raft_log()
-            await self._compact_sealed()
-        except OSError as error:
-            self._held_by = f"a file that could not be written: {error}"
+        if self._age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
+            self._held_by = await self._cut(before_us)
+            if not self._held_by:
+                await self._seal_raft_log()
+        await self._compact_sealed()
 
     def _has_before(self, commit_ts: float) -> bool:
         """Check whether the log may have an event from before a timestamp (µs)."""
@@ -274,18 +393,14 @@ class Retention:
             point = cut.point
             if self._keeper.removable_through < point.commit_ts < self.now_us() - self._keeper.kept_us:
                 await replica.commit_nothing()
-            if any(hold.position for hold in self._storage_holds()):
-                for _ in range(point.position + DURABLE_EVENTS_MIN - replica.frontier.position):
-                    await replica.commit_nothing()  # or the storage nodes' progress is not recorded
-            if holder := next((hold.who for hold in self._holds() if hold.forbids(point)), ""):
+            await self._record_storage_progress(point)
+            if holder := self._holder(point):
                 return holder
-            if self._view is not None and self.recovery is None and not self._path.exists():
-                needed_bytes = self._view.files.rocksdb_property("rocksdb.live-sst-files-size")
-                if shutil.disk_usage(self._path.parent).free < needed_bytes:
-                    return "free disk space for the base snapshot, which is as large as the tables"
             if not await self._prepare(point):
                 self._retry_at = time.monotonic() + RETRY_SECONDS
                 return self._held_by
+            if point.commit_ts > self._keeper.removable_through:  # a catch-up has made the member forget the floor
+                return RECENT
             await self._keeper.cut_events(cut)
         logger.info("the journal now begins at position %d", point.position + 1)
         return ""
@@ -353,17 +468,22 @@ class Retention:
     async def lend(self) -> AsyncIterator[str]:
         """Lock the base snapshot and yield its directory, for transfer to another member.
 
-        The base snapshot is the copy of the tables that stands in for the events removed from the journal.
+        The base snapshot is the copy of the tables that stands in for the events removed from the journal. If the
+        archive replaces it, a checkpoint of the storage view is lent instead.
 
         Raises:
             NotReady: The snapshot is already locked or does not exist.
         """
-        if self._base_lock.locked() or not self._path.exists():
+        if self._base_lock.locked() or not (self._path.exists() or archive_of(self._path.parent)):
             raise NotReady("the base snapshot is busy or does not exist")
         async with self._base_lock:
             try:
-                yield str(self._path)
+                path = self._path
+                if self._view is not None and not path.exists():
+                    await link_files(self._view, path := path.with_name("base.links"))
+                yield str(path)
             finally:
+                remove_unfinished(self._path)
                 self._lent_until = time.monotonic() + LENT_SECONDS
 
     async def _prepare(self, beginning: RetentionPoint) -> bool:
@@ -371,8 +491,13 @@ class Retention:
         if self._view is None:
             return True
         try:
+            if address := self._archive_for(beginning.position):
+                await self._rely_on(address, self._view)
+                return True
             if self.recovery and await self.recovery.covers(beginning.position, beginning.lsn - self._log.first_lsn):
                 return True
+            if archive_of(self._path.parent):
+                await rebuild(self._path, self._view)
             try:
                 await self._advance_base(beginning, self._view)
             except CorruptData as error:
@@ -385,9 +510,19 @@ class Retention:
             return False
         return True
 
+    async def _rely_on(self, address: str, view: StorageView) -> None:
+        """Let an archive replace the base snapshot. The flush keeps a restart from needing either."""
+        await view.flush_async()
+        if address != archive_of(self._path.parent):
+            logger.info("the archive %s replaces the base snapshot", address)
+            replace_file(self._path.with_name(ARCHIVED_NAME), address.encode())
+            if self.recovery is not None:
+                self.recovery.forget_base()
+            await asyncio.to_thread(discard, self._path)
+
     def _choose(self) -> tuple[RetentionPoint | None, str]:
-        log = self._log
-        return choose(self._limits, self.now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
+        log, limits = self._log, self._limits._replace(age_us=self._age_us)
+        return choose(limits, self.now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
 
     def _storage_holds(self) -> list[RetentionHold]:
         return [] if self._view is None or self._map is None else storage_holds(self._view, self._map.current())
@@ -395,10 +530,12 @@ class Retention:
     def _holds(self) -> list[RetentionHold]:
         log = self._log
         needs = [RetentionHold(RECENT, commit_ts=self._keeper.removable_through)]
-        needs += self._storage_holds()
-        lsn = self._slots_lsn()
-        if lsn is not None:
-            needs.append(RetentionHold("a replication slot", lsn=lsn))
+        if self.archive is not None and (position := self.archive.held_after) is not None:
+            needs.append(RetentionHold(ARCHIVE, position=position))
+        if not (self._archive_for(log.first_position - 1) and self.fill > SLOTS_FILL_MAX):
+            needs += self._storage_holds()
+            if (lsn := self._slots_lsn()) is not None:
+                needs.append(RetentionHold(SLOT, lsn=lsn))
         if time.monotonic() < self._lent_until:
             needs.append(RetentionHold("a member that is catching up from the base snapshot", lsn=log.first_lsn))
         return needs
@@ -413,7 +550,7 @@ class Retention:
         try:
             horizon = 0
             if self._view_retention_us:
-                horizon = min(beginning.commit_ts + 1, self.now_us() - self._view_retention_us)
+                horizon = min(beginning.commit_ts + 1, max(self.now_us() - self._view_retention_us, view.horizon))
             if base.frontier.position < self._log.first_position - 1:
                 raise CorruptData(
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "

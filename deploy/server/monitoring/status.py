@@ -35,6 +35,9 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         journal_bytes: Total size of the retained events.
         journal_held_by: What prevents removing events that are beyond the retention limits.
         journal_fills_disk: Whether the journal is kept forever, on a disk that is half full.
+        versions_begin_at: The time before which old row versions have been removed, or "".
+        journal_percent, versions_percent: The size of the journal, and of the old row versions and dropped tables,
+            compared with what the disk allows. The oldest are given up above 100.
         writes_refused: Whether the cluster refuses writes for lack of disk space.
         waiting_for: What the node is waiting for before it can be ready.
         disk_ms: Recent fsync latency of the Raft log.
@@ -45,6 +48,8 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
         backup_at: When this node's backup was last up to date.
+        archive_begins, archive_position, archive_error, archive_progress: See `ArchiveState`.
+        archive_lag_seconds: The age of the oldest commit that the archive is not known to have.
         kms_key: The KMS key that protects the data directory. Empty if it is not encrypted.
         kind: What the roles make the node (`NodeSettings.kind`). Releases without storage nodes leave it empty.
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
@@ -75,6 +80,9 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     journal_bytes: int = 0
     journal_held_by: str = ""
     journal_fills_disk: bool = False
+    versions_begin_at: str = ""
+    journal_percent: int = 0
+    versions_percent: int = 0
     writes_refused: bool = False
     waiting_for: str = ""
     disk_ms: float = 0.0
@@ -87,6 +95,11 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""
+    archive_begins: int | None = None
+    archive_position: int | None = None
+    archive_lag_seconds: int | None = None
+    archive_error: str = ""
+    archive_progress: str = ""
     kms_key: str = ""
     kind: str = ""
     member: str = ""
@@ -148,6 +161,8 @@ _LABELS = {
     "replica_bytes": "size of replicas",
     "journal_begins": "oldest event position",
     "journal_begins_at": "oldest event time",
+    "versions_begin_at": "oldest AS OF time",
+    "archive_begins": "oldest archived position",
     "disk_ms": "fsync latency ms",
     "disk_room_bytes": "disk space until full",
     "disk_full_in_seconds": "disk seconds until full",
@@ -170,6 +185,9 @@ _NOT_LISTED = (
     "member_cluster",
     "stateless_gateways",
     "journal_fills_disk",
+    "archive_error",
+    "journal_percent",
+    "versions_percent",
     "writes_refused",
     "disk_trend_seconds",
 )

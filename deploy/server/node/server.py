@@ -360,7 +360,7 @@ class Node:
         Args:
             has_quorum: False if the other members stop too. The node then transfers and commits nothing.
         """
-        self._draining = True
+        self._draining, self.journal.has_quorum_at_stop = True, has_quorum
         self.disk.measure()  # stopping may need the space of the ballast file
         if self.services is not None:
             self.services.sessions.draining = True
@@ -552,7 +552,7 @@ class Node:
         """Return the status of this node, without the ranges."""
 
         config, node, services = self.config, self.config.node, self.services
-        backup = read_record(self._context.directory)
+        backup, views = read_record(self._context.directory), self.journal.range_views or [self.view]
         status = NodeStatus(
             ready=self.is_ready,
             draining=self._draining,
@@ -571,6 +571,8 @@ class Node:
             resident_bytes=resident_bytes(),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
             kms_key=kms_key_in_use(config),
+            versions_begin_at=utc_text(max([view.horizon for view in views if view is not None], default=0)),
+            versions_percent=round(100 * self.journal.versions.fill),
         )
         disk = self.disk
         status.disk_room_bytes, status.disk_reserve_bytes = max(disk.measure(), 0), disk.reserve_bytes

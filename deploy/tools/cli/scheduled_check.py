@@ -11,13 +11,14 @@ import click
 from deploy.server.admin.api import ControlError, borrow_checkpoint, read_control_file
 from deploy.server.backup.create import read_through
 from deploy.server.backup.journal_reader import JournalReader
+from deploy.server.backup.rebuild import fetch_base
 from deploy.server.backup.target import Removed
 from deploy.server.data.verify import verify_directory
 from deploy.server.data.view_consumer import VIEW_NAME
 from deploy.server.keys.directory import unlock_for_command
 from deploy.tools.cli.errors import exit_on_sigterm
 from journal.errors import BorealError, CorruptData
-from storage.encoding.bounds import ALL_KEYS
+from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS
 
 
 @click.command()
@@ -36,7 +37,7 @@ def check(data: Path, running: bool) -> None:
 
 
 def _check_stopped(data: Path) -> None:
-    report = verify_directory(data)
+    report = verify_directory(data, fetch_base)
     if report.differences:
         raise CorruptData(f"the storage view in {data} differs from the journal")
     if count := report.integrity.counts.total():  # all members have these rows, so no repair would help
@@ -50,7 +51,7 @@ def _check_running(data: Path) -> None:
             pass
         if (data / VIEW_NAME).exists():
             with borrow_checkpoint(data) as path:
-                read_through(path, ALL_KEYS)
+                read_through(path, SYSTEM_KEYS if control.is_partial else ALL_KEYS)
     finally:
         if read_control_file(data) != control:  # a node deletes its checkpoints when it stops or starts
             raise ControlError("the node has restarted")
