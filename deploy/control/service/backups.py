@@ -253,15 +253,6 @@ class Backups:
             del self._watched[key]
         return not known.has_failed and self._lags(record)
 
-    async def take_now(self, record: Cluster, *, with_base: bool = False) -> bool:
-        """Bring the archive of a member of this host up to every acknowledged commit. Return whether that worked."""
-
-        async def take() -> Contents:
-            await self._scope.require_target(self._scope.group(record.journal_key))
-            return await self._take(record, record.backup_folder, *["--base"] * with_base)
-
-        return await self._with_all_commits(record, take) is not None
-
     def _has_turn(self, key: str, job: _Job) -> bool:
         alike = [each for each in self._jobs.values() if each.is_requested == job.is_requested]
         return key not in self._jobs and len(alike) < JOBS_MAX and alike.count(job) < JOBS_MAX // 2
@@ -297,10 +288,10 @@ class Backups:
             raise BackupError("the cluster's host has no backup_target")
         return self._settings.archive_of(folder)
 
-    async def _take(self, record: Cluster, folder: str, *flags: str, expires: bool = False) -> Contents:
+    async def _take(self, record: Cluster, folder: str, *, expires: bool = False) -> Contents:
         settings, store, address = self._settings, self._store, self._address(folder)
         options = [data_option(store, record), *[f"--encrypt-to={each}" for each in settings.backup_encrypt_to]]
-        await run_command(store, record, "backup", "take", address, *options, *flags, target=address)
+        await run_command(store, record, "backup", "take", address, *options, target=address)
         if expires and settings.backup_keep_days:
             keep = f"--keep={settings.backup_keep_days}"
             await run_command(store, record, "backup", "expire", address, keep, target=address)

@@ -1,4 +1,4 @@
-"""A node's access to its archive, the backup that it keeps current itself. Functions block, and raise BackupError."""
+"""A node's access to its archive, the backup that it keeps current itself."""
 
 from __future__ import annotations
 
@@ -6,12 +6,8 @@ from typing import NamedTuple
 
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import Base
-from deploy.server.backup.parts import Part, read_parts
-from deploy.server.backup.planning import RestorePoint, plan
-from deploy.server.backup.prune import read_backup
 from deploy.server.backup.target import open_target
 from deploy.server.config import Config
-from storage.encoding.bounds import ALL_KEYS, Bounds
 
 
 class ArchiveState(NamedTuple):
@@ -37,15 +33,6 @@ class ArchiveState(NamedTuple):
 
 
 def open_archive(config: Config, *, decrypts: bool = True) -> EncryptingTarget:
-    """Open a node's archive. Raise EncryptionError if it `decrypts` and the KMS refuses."""
-    target = EncryptingTarget(open_target(config.archive.archive), config.archive.archive_encrypt_to)
+    """Open a node's archive. Raise BackupError, or EncryptionError if it `decrypts` and the KMS refuses."""
+    target = EncryptingTarget(open_target(config.archive.archive, is_archive=True), config.archive.archive_encrypt_to)
     return target.with_kms_keys() if decrypts else target
-
-
-def find_parts(target: EncryptingTarget, bounds: Bounds) -> list[Part]:
-    """Return the newest parts that have any of these keys, or none if the events begin with an empty database."""
-    base = plan(read_backup(target), RestorePoint(), is_recent=True, is_witness=False).base
-    if base is None:
-        return []
-    parts = read_parts(target, base) if base.is_by_range else [Part(*ALL_KEYS, base)]
-    return [part for part in parts if part.low < bounds.high and bounds.low < part.high]

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import itertools
 import logging
 import os
 import time
@@ -74,6 +75,7 @@ logger = logging.getLogger(__name__)
 
 FORMAT = 2
 MERGED_MIN = 8
+LISTINGS_MAX = 3
 BEHIND_POLL_SECONDS = 0.1
 RELIST_SECONDS = 60.0
 """Interval between listings of the target, which pick up objects written by other members."""
@@ -269,8 +271,9 @@ class BackupWriter:
     def refresh(self) -> None:
         """List the target again, and read back what its last writer may not have. Raises BackupError."""
         target, damaged = self.target, set[str]()
-        while True:
-            items = [item for folder in (EVENTS, BASES, RANGES) for item in target.items(folder)]
+        for attempt in itertools.count():  # each one excludes an object
+            if attempt < LISTINGS_MAX:  # it may only have been merged into another
+                items = [item for folder in (EVENTS, BASES, RANGES) for item in target.items(folder)]
             self.listing = read_listing([item for item in items if item.name not in damaged])
             if not (found := self._find_damaged()):
                 break

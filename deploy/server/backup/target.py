@@ -91,13 +91,15 @@ class Target(Protocol):
         ...
 
 
-def open_target(address: str) -> Target:
+def open_target(address: str, *, is_archive: bool = False) -> Target:
     """Open the target at `address`, which is a directory or a URL such as s3://bucket/folder.
+
+    A confined process reaches its cluster's archive through the service, but not a target that an operator has named.
 
     Raises:
         BackupError: The address is invalid or requires a package that is not installed.
     """
-    if confinement.current:
+    if confinement.current and (is_archive or confinement.current.backup_token):
         return BrokeredTarget(address, confinement.current.backup_token)
     if "://" not in address:
         return DirectoryTarget(Path(address))

@@ -51,7 +51,7 @@ PACKAGES = ("journal", "storage", "frontend", "deploy")
 STABLE_SETTINGS = (
     "data_directory", "pg_host", "pg_port", "http_host", "http_port", "api_host", "api_port", "profile", "region",
     "authentication", "tls_certificate_file", "tls_key_file", "kms_key", "memory_bytes", "processes", "log_level",
-    "idle_seconds", "backup_target", "fleet_host", "fleet_seeds", "availability_zone",
+    "archive", "idle_seconds", "backup_target", "fleet_host", "fleet_seeds", "availability_zone",
 )  # fmt: skip
 """The settings of a node or a fleet that most installations need. All others are listed as advanced."""
 

@@ -15,18 +15,17 @@ from pathlib import Path
 
 import pytest
 
+from deploy.server import confinement
 from deploy.server.admin.api import fetch_position
 from deploy.server.backup import archiver, prune
-from deploy.server.backup.archive import find_parts
 from deploy.server.backup.archiver import Archiver
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
 from deploy.server.backup.listing import EVENTS, FILES, Base
 from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.prune import expire, expire_erased, predates_erasure, read_backup, verify
-from deploy.server.backup.target import BackupError, DirectoryTarget, open_target
+from deploy.server.backup.target import BackupError, BrokeredTarget, DirectoryTarget, open_target
 from deploy.server.config import Config
-from storage.encoding.bounds import ALL_KEYS
 from tests.bucket import bucket
 from tests.deploy.control.fleet.fleets import until
 from tests.deploy.server.backup.test_backup import Ended, Ending, opened, restored, silent
@@ -113,6 +112,11 @@ def test_a_wrongly_stored_segment_does_not_count(server: Server, tmp_path: Path,
     assert verify(opened(tmp_path), silent).segments[-1].last >= position
 
 
+def test_an_operators_target_is_not_an_isolated_clusters_archive(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(confinement, "current", confinement.Confinement(0, ""))
+    assert [type(open_target("a", is_archive=each)) for each in (False, True)] == [DirectoryTarget, BrokeredTarget]
+
+
 def test_members_learn_what_is_archived(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"UPLOAD_SECONDS": 0.1, "RELIST_SECONDS": 0.1, "RETRY_SECONDS": (0.1, 0.1)}.items():
         monkeypatch.setattr(archiver, name, value)
@@ -133,7 +137,7 @@ def test_members_learn_what_is_archived(server: Server, tmp_path: Path, monkeypa
         began, position = time.time(), commit(server)
         until(lambda: other.state.position >= position and other.state.current_at > began)
         assert (other.state.first, other.state.is_readable) == (1, True)
-        assert other.state.bases == tuple([part.base for part in find_parts(opened(path), ALL_KEYS)])
+        assert other.state.bases == tuple(read_backup(opened(path)).bases)
         path.rename(tmp_path / "lost")
         position = commit(server)
         until(lambda: uploader.state.position >= position)
@@ -159,7 +163,7 @@ def test_a_backup_after_one_percent_of_the_rows_have_changed(tmp_path: Path) -> 
         commit(server, "CREATE TABLE t (id uuid PRIMARY KEY, body text)")
         commit(server, f"INSERT INTO t SELECT gen_random_uuid(), {text} FROM generate_series(1, {count})")
         (writer := BackupWriter(target, server.data)).advance_to_now()
-        data_bytes = writer.take_base().byte_count
+        data_bytes = min(writer.take_base().byte_count, count * (16 + 6 * 32))  # the files may still have garbage
         sizes.clear()
         position = commit(server, f"UPDATE t SET body = {text} WHERE random() < 0.01")
         writer.advance_to_now()
