@@ -45,6 +45,10 @@ class StoragePart(Client):
             ),
             self.needed_us,
         )
+        if config.archive.archive and not config.archive.archive_encrypt_to:
+            from deploy.server.node.archive_reader import ArchiveReader  # other nodes start sooner without it
+
+            self.storage.archive = ArchiveReader(config)
         context.closing.push_async_callback(self.storage.stop)
         self.oldest_snapshot = self.storage.oldest_snapshot
         self.reads = ReadServer(self.endpoint, self.storage)
@@ -74,7 +78,9 @@ class StoragePart(Client):
         return f"{count} of its replicas to catch up" if count else ""
 
     def run(self) -> None:
-        """Do nothing more, because the storage node runs its own background work."""
+        """Start limiting old row versions. The storage node runs its other background work itself."""
+        self.storage.forced_us = lambda: self.versions.forced_us
+        self.limit_versions(lambda: self.storage.views, self.client.now_us)
 
     @property
     def range_views(self) -> Sequence[StorageView]:
