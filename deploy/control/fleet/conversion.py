@@ -64,9 +64,14 @@ def next_placement(
     if not any(node.has_tables for node in members):
         return replace(placement, layout="ranged")
     ready = {node.slot for node in placement.extras if node.state == "member" and load_of(node).is_ready}
+    is_archived = any(load_of(node).is_archived for node in members)  # other regions may have other targets
     for node in reversed(members) if ready.issuperset(placement.slots_of("gateway")) else ():
         is_free = not load_of(node).client_count or node in idle or capacity.is_filling(node.host)
-        if node.has_tables and is_free and not obstacle(placement, load_of(node), capacity):
+        if (
+            node.has_tables
+            and is_free
+            and not obstacle(placement, replace(load_of(node), is_archived=is_archived), capacity)
+        ):
             nodes = [replace(each, has_tables=False) if each == node else each for each in placement.nodes]
             return replace(placement, nodes=tuple(nodes))
     return placement

@@ -96,6 +96,8 @@ class Growth:
             placement = self._state.placements.get(key)
             if placement is None or self._repair.is_paused or (member := self._repair.steward(placement)) is None:
                 continue
+            if placement.layout == "full" and self._state.clusters[key].status == "CREATING":
+                continue  # `ranged_copies` may have yet to place it
             load = self._loads.of(member)
             if not self._is_settled(placement, load) and self._supervisor.refusal(member.identifier) is None:
                 unsettled.add(member.identifier)
@@ -126,6 +128,7 @@ class Growth:
         if placement.layout == "ranged":
             up = [node for node in placement.extras if node.slot.role == "storage" and self._links.is_up(node.host)]
             is_complete = all(load.storage.get(node.name, StorageState()).is_complete for node in up)
+            is_complete &= load.is_archived or not self._settings.backup_target
             return all(0 < count <= GATEWAYS_MIN for count in counts) and (is_complete or not load.is_current)
         if any(counts) or not (placement.extras and load.is_current):
             return not any(counts)
@@ -134,7 +137,13 @@ class Growth:
 
     def _full_bytes_max(self, placement: Placement, capacity: Capacity) -> float:
         size_max, accounts = conversion.full_bytes_max(placement, capacity), self._store.accounts
-        if size_max == math.inf or not (self._settings.gateways_max and self._settings.storage_nodes_max):
+        # Lost ranges and branches need an archive that the hosts can read.
+        settings = self._settings
+        if (
+            size_max == math.inf
+            or settings.backup_encrypt_to
+            or not (settings.gateways_max and settings.storage_nodes_max)
+        ):
             return math.inf
         account = self._state.clusters[placement.key].account
         # An account that shares the hosts would reach its limit on a member's size first (`metering`).
@@ -163,7 +172,7 @@ class Growth:
             new = scaler.step(new, load, conditions, size_max)
         is_due = new.layout == "converting" or (new.layout == "full" and load.size_bytes >= size_max)
         self.obstacles[key] = conversion.obstacle(new, load, capacity) if is_due else ""
-        if new.layout == "converting":
+        if new.layout == "converting" and load.is_archived:
             idle = [node for node, at in self._active_at.items() if conditions.now - at > self._settings.shrink_seconds]
             new = conversion.next_placement(new, capacity, self._loads.of, idle)
         elif is_due and not self.obstacles[key]:

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from deploy.control.fleet import restoration
+from deploy.control.fleet import ranged_copies, restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_copies import AuditCopies
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
@@ -240,6 +240,7 @@ class FleetHost:
         own = replace(self._own, is_draining=known is not None and known.is_draining)
         changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
         changes = restoration.progress(self._settings, self._state, self._links, self._store) | changes
+        changes = ranged_copies.progress(self._state, self._links, self._store) | changes
         if own != known:
             changes["host", own.name] = own
         return changes | self._admission.contribution()

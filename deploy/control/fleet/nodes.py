@@ -104,6 +104,7 @@ class LocalNodes:
         links.serve(RETIRE, self._retire)
         supervisor.on_demand = self._announce_demand
         self._announce_demand()  # the supervisor may already have restarted the nodes that were killed
+        lifecycle.on_copied = self._hold
         lifecycle.streams.save = lambda sender, report: control.change(lambda: self._reported(sender, report))
 
     def find(self, server_name: str) -> str | None:
@@ -325,7 +326,9 @@ class LocalNodes:
             membership = replace(membership, is_ranged=True)  # a recovered state may be from before the conversion
         new = replace(new, membership=replace(membership, credentials=credentials, issuers=issuers))
         if old is not None and new.status == "CREATING":  # this host makes the copy, and knows first how it ended
-            new = replace(new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since)
+            new = replace(
+                new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since, ranges=old.ranges
+            )
         if new == old:
             return
         is_single = old is not None and old.membership is None
@@ -367,6 +370,11 @@ class LocalNodes:
             last_stream_number=max((each.last_stream_number for each in group), default=0),
         )
         status = cluster.status if node.is_founder and cluster.status in ("CREATING", "FAILED") else "ACTIVE"
+        if status == "CREATING":
+            cluster = replace(cluster, ranges=placement.source)
+            if cluster.source is not None and (source := self._state.clusters.get(cluster.source.identifier)):
+                keys = [each.kms_key for each in self._group(source.placement) if each.account == cluster.account]
+                cluster = replace(cluster, source=replace(cluster.source, kms_keys=tuple(keys)))
         return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())
 
 

@@ -105,7 +105,7 @@ class Repair:
                 nodes = state.placements[cluster.placement].nodes
                 if gone.issuperset(node.host for node in nodes if node.slot.role == "full" and node.state == "member"):
                     changes["cluster", cluster.identifier] = changes["placement", cluster.placement] = None
-            if placement is not None and any(node.host in gone for node in placement.nodes):
+            if placement is not None and any(node.host in gone for node in placement.all_nodes):
                 if cluster.is_returning:
                     changes["placement", placement.key] = emptied(placement)
                     continue
@@ -166,7 +166,8 @@ class Repair:
                 placement = self._state.placements[key]
                 node = self.steward(placement) or self._to_wake(placement)
                 # A copy can take hours, and must not use up a turn in the meantime.
-                if node and (record := self._store.get(node.identifier)) and record.status != "CREATING":
+                record = self._store.get(node.identifier) if node else None
+                if record and record.status != "CREATING" and not (record.ranges and placement.layout == "full"):
                     self._running.add(key)
                     self._tasks.spawn(self._work(key, record))
 
@@ -303,6 +304,10 @@ class Repair:
         if placement is None or node is None or (local := self._store.get(node.identifier)) is None:
             return {}
         is_complete = len(placement.voters) >= len(placement.slots)
+        if placement.layout != "full":
+            is_complete &= all(node.state == "member" for node in placement.extras) and all(
+                any(node.slot == slot for node in placement.extras) for slot in placement.slots_of("gateway")
+            )
         return {
             ("cluster", each.identifier): replace(
                 each,

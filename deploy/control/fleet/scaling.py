@@ -238,7 +238,7 @@ class Scaler:
     def _add(self, role: Role, hosts: Collection[str]) -> None:
         """Add a node on the best of these hosts, if there is any."""
         placement, capacity = self._placement, self._fleet.capacity
-        is_spread = role == "storage" or (placement.layout != "full" and len(self._nodes(role)) < GATEWAYS_MIN)
+        is_spread = role == "storage" or placement.layout != "full"
         zones = [capacity.hosts[node.host].zone for node in self._nodes(role) if is_spread]
 
         def rank(name: str) -> tuple[float, ...]:

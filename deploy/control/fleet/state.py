@@ -23,7 +23,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from deploy.control.fleet import host_keys
-from deploy.control.service.clusters import Cluster, Role
+from deploy.control.service.clusters import Cluster, RangeSource, Role
 from deploy.control.service.fleet_keys import FleetKeys, key_id
 from deploy.control.service.settings import FLEET_KEY_NAME
 from deploy.control.service.tables import Changes as Changes
@@ -120,6 +120,7 @@ class Placement(msgspec.Struct, frozen=True):
         conflict_window_seconds: The node setting, as of the journal's creation. Members with different values would
             disagree on which transactions have committed.
         layout: Whether its full members have the tables, are giving them up, or have none (`conversion`).
+        source: What the founders among its storage nodes restore (`ranged_copies`).
     """
 
     journal: str
@@ -131,6 +132,7 @@ class Placement(msgspec.Struct, frozen=True):
     last_extra: int = 1000
     conflict_window_seconds: int = 300
     layout: Literal["full", "converting", "ranged"] = "full"
+    source: RangeSource | None = None
 
     @property
     def all_nodes(self) -> tuple[Node, ...]:

@@ -137,7 +137,8 @@ class _Call:
         cluster = self._cluster
         source = self._broker.store.get(cluster.source.identifier) if cluster.source is not None else None
         saved = cluster.backup.sources if cluster.backup is not None else ()
-        if uri not in [each.kms_key for each in (cluster, source, *saved) if each and each.owner == cluster.owner]:
+        keys = [each.kms_key for each in (cluster, source, *saved) if each and each.owner == cluster.owner]
+        if uri not in (*keys, *(cluster.source.kms_keys if cluster.source is not None else ())):
             raise PermissionError("it is not the key that the cluster was created with")
         try:
             return kms.provider_of(uri).call(uri, data, wraps)

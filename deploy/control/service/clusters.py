@@ -27,7 +27,7 @@ import shutil
 import time
 import weakref
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -133,10 +133,28 @@ class Source(msgspec.Struct, frozen=True):
     """The cluster that another one is a copy of, and the last commit timestamp that the copy includes.
 
     Without a timestamp the copy is a branch, which has all commits up to the time when it is made.
+
+    Attributes:
+        kms_keys: In a fleet's record of a node, those of the source and its peers. Any may protect their archive.
     """
 
     identifier: str
     timestamp_us: int | None
+    kms_keys: tuple[str, ...] = ()
+
+
+class RangeSource(msgspec.Struct, frozen=True):
+    """The backup from which storage nodes restore the tables of a copy (`deploy.server.backup.shares`).
+
+    Attributes:
+        size_bytes: The size of its base snapshot.
+        count: The number of shares. Until the fleet has chosen that, it is the number of ranges.
+    """
+
+    position: Annotated[int, msgspec.Meta(ge=1, le=1 << 62)]
+    size_bytes: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+    count: Annotated[int, msgspec.Meta(ge=1, le=1 << 31)]
+    address: str = ""
 
 
 class BackupSource(msgspec.Struct, frozen=True):
@@ -169,6 +187,10 @@ class CopyOrder(msgspec.Struct, frozen=True):
     Attributes:
         data_directory, journal_segment_bytes, kms_key: Settings of the new cluster.
         backup, secret_key: The address of a backup to restore in place of the source, and the text of a key for it.
+            With a source, it is the archive of one that has no tables.
+        allows_ranges: The copy may be a member without tables.
+        refusal: Why it may not have all tables, or "".
+        share: For a storage node, the last three arguments of `restore_share`.
     """
 
     source_directory: str
@@ -179,6 +201,16 @@ class CopyOrder(msgspec.Struct, frozen=True):
     kms_key: str = ""
     backup: str = ""
     secret_key: str = ""
+    allows_ranges: bool = False
+    refusal: str = ""
+    share: tuple[int, int, int] | None = None
+
+
+class CopyResult(msgspec.Struct, frozen=True):
+    """The output of `deploy.control.service.copy_process`."""
+
+    failure: Failure | None = None
+    ranges: RangeSource | None = None
 
 
 class Receipt(msgspec.Struct, frozen=True):
@@ -208,6 +240,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         is_suspended: The operator has shut out its clients. Backups and repairs continue.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
+        ranges: Set in such a record while the node founds a copy whose members have no tables.
     """
 
     identifier: str
@@ -239,6 +272,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     profile: str = ""
     owner_verifier: str = ""
     is_suspended: bool = False
+    ranges: RangeSource | None = None
 
     @property
     def journal_key(self) -> str:

@@ -21,8 +21,9 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, Failure, Source
+from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, CopyResult, Failure, Source
 from deploy.control.service.isolation import command_environment, read_end
+from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.stream_host import StreamHost
 from deploy.control.service.supervisor import Supervisor
@@ -45,12 +46,15 @@ class Lifecycle:
 
     Attributes:
         require_room: Raises SqlError 53100 if there is no disk space for a copy.
+        on_copied: Called when a copy has ended.
     """
 
     def __init__(
         self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor, streams: StreamHost
     ) -> None:
         self.streams = streams
+        self.on_copied: Callable[[], None] = lambda: None
+        self._settings = settings
         self._restore_key_file = settings.restore_key_file
         self.require_room: Callable[[Cluster], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._store = store
@@ -120,7 +124,7 @@ class Lifecycle:
     async def _copy(self, identifier: str) -> None:
         cluster, directory = self._store.get(identifier), self._store.directory(identifier)
         assert cluster is not None
-        source = cluster.source if cluster.backup is None else None
+        source = cluster.source if cluster.backup is None and cluster.ranges is None else None
         is_branch = source is not None and source.timestamp_us is None
         if cluster.failure is not None:  # a KMS key may stay away for months
             await asyncio.sleep(RESTORE_PAUSE_SECONDS)
@@ -129,17 +133,16 @@ class Lifecycle:
         async with self._store.lock(f"copy/{queue}/{is_branch}"), self._branching if is_branch else self._copying:
             await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
             try:
-                if not cluster.is_returning:  # an account at its quota gets its data back too
-                    await self.require_room(cluster)
+                refusal = await self._room_refusal(cluster, source)
                 await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
-                failure = await self._run_copy_process(cluster, source)
+                result = await self._run_copy_process(cluster, source, refusal)
             except (BorealError, OSError) as error:
                 is_waking = isinstance(error, SqlError) and error.sqlstate not in ("08004", "53100")
                 if is_waking or isinstance(error, ControlError):
                     raise  # the source exists but is not running now, so try again later
-                failure = Failure("INTERNAL_ERROR", str(error))
+                result = CopyResult(Failure("INTERNAL_ERROR", str(error)))
             await _remove(directory / SCRATCH_NAME)
-        if failure is not None:
+        if (failure := result.failure) is not None:
             logger.error("cluster %s could not be copied from its source: %s", identifier, failure.message)
             await _remove(directory / DATA_NAME)
         async with self._store.lock(identifier):
@@ -150,12 +153,38 @@ class Lifecycle:
                     raise ControlError("it has not been restored")
                 if is_branch or source is None:  # its journal may begin after the API call
                     cluster = replace(cluster, recoverable_since=round(time.time(), 3))
+                if result.ranges is not None and (own := cluster.membership) is not None:
+                    cluster = replace(cluster, ranges=result.ranges, membership=replace(own, is_ranged=True))
                 await self._store.save(replace(cluster, status="FAILED" if failure else "ACTIVE", failure=failure))
+        self.on_copied()
 
-    async def _run_copy_process(self, cluster: Cluster, source: Source | None) -> Failure | None:
-        config, address = self._store.node_config(cluster), cluster.backup.address if cluster.backup else ""
+    async def _room_refusal(self, cluster: Cluster, source: Source | None) -> str:
+        """Return `CopyOrder.refusal`, or raise it if the copy is certain to have all tables."""
+        try:
+            if not cluster.is_returning:  # an account at its quota gets its data back too
+                await self.require_room(cluster)
+        except SqlError as error:
+            if cluster.membership is None or not self._address(cluster, source):
+                raise
+            return str(error)
+        return ""
+
+    def _address(self, cluster: Cluster, source: Source | None) -> str:
+        """Return the address of the backup that a copy is made from, or ""."""
+        if (saved := cluster.ranges or cluster.backup) is not None:
+            return saved.address
+        origin = self._store.get(source.identifier) if source else None
+        if origin is None or origin.membership is None or not origin.membership.is_ranged:
+            return ""
+        point = self._store.accounts.read(POINTS).get(origin.membership.journal)
+        own = self._settings.backup_address  # the steward's may be another
+        return point.address if point is not None else own and f"{own}/{origin.backup_folder}"
+
+    async def _run_copy_process(self, cluster: Cluster, source: Source | None, refusal: str) -> CopyResult:
+        config, address = self._store.node_config(cluster), self._address(cluster, source)
         if source is None and not address:
-            return None
+            return CopyResult()
+        own, ranges = cluster.membership, cluster.ranges
         isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
         secret_key = recipient = ""
         if cluster.is_returning and self._restore_key_file.exists():
@@ -170,6 +199,9 @@ class Lifecycle:
             config.encryption.kms_key,
             address,
             secret_key,
+            allows_ranges=own is not None,
+            refusal=refusal,
+            share=(ranges.position, own.number % ranges.count, ranges.count) if own and ranges else None,
         )
         if isolation is not None:
             os.chown(order.scratch_directory, isolation.user_id(cluster.owner), -1)
@@ -198,8 +230,10 @@ class Lifecycle:
         if status == os.EX_TEMPFAIL:
             raise ControlError(output.decode(errors="replace").strip())
         if status:
-            return Failure("INTERNAL_ERROR", f"the process that made the copy exited with status {status}")
-        return msgspec.json.decode(output, type=Failure) if output else None
+            return CopyResult(Failure("INTERNAL_ERROR", f"the process that made the copy exited with status {status}"))
+        result = msgspec.json.decode(output, type=CopyResult)
+        # The process may be a tenant's, which must not choose what other processes may read.
+        return replace(result, ranges=result.ranges and replace(result.ranges, address=address))
 
 
 async def _cancel(tasks: list[asyncio.Task[None]]) -> None:

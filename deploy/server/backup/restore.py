@@ -114,7 +114,7 @@ def restore(
         view = None
         if not node.is_witness:
             view = stack.enter_context(closing(_begin_view(target, node, planned, progress)))
-        log = _read_events(target, config, planned, restore_point, view, progress, make_plan)
+        log = read_events(target, config, planned, restore_point, view, progress, make_plan)
         restored = Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), mark.timelines.number + 1)
         founders = [Peer(each.name, each.host, each.port, each.witness) for each in node.members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
@@ -303,7 +303,7 @@ def _begin_view(target: EncryptingTarget, node: NodeSettings, planned: Plan, pro
     return StorageView(path, bounds=bounds, write_buffer_bytes=WRITE_BUFFER_BYTES)
 
 
-def _read_events(
+def read_events(
     target: EncryptingTarget,
     config: Config,
     planned: Plan,

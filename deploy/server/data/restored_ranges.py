@@ -25,13 +25,13 @@ def map_writes(view: StorageView, holders: Mapping[Bounds, str]) -> list[Write]:
     """Return the writes that replace the old cluster's map. There are none if it never had one.
 
     Args:
-        holders: The storage node that restores each range. It is empty if the members restore all tables.
+        holders: The storage node that restores each range, or "" if unknown. It is empty if the members have all tables.
     """
     rows = dict.fromkeys(_stored_keys(view, RANGES_STORAGE_ID), b"")
     for bounds, name in holders.items():
-        rows[RANGE_PREFIX + bounds.low] = _encode(KeyRange(*bounds, (RangeReplica(name, "serving"),)))
-        # Nothing listens on port 0. The node replaces this record when it starts.
-        rows[NODE_PREFIX + name.encode()] = _encode(StorageNodeRecord(name, "", "127.0.0.1", 0))
+        rows[RANGE_PREFIX + bounds.low] = _encode(KeyRange(*bounds, (RangeReplica(name, "serving"),) if name else ()))
+        if name:  # Nothing listens on port 0. The node replaces this record when it starts.
+            rows[NODE_PREFIX + name.encode()] = _encode(StorageNodeRecord(name, "", "127.0.0.1", 0))
     if rows:
         rows |= dict.fromkeys(_stored_keys(view, PRESENCE_STORAGE_ID), b"")
         rows |= dict.fromkeys(_stored_keys(view, LOCKS_STORAGE_ID), b"")  # no session of the old cluster is here

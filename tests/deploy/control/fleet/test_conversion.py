@@ -86,7 +86,7 @@ def test_a_member_gives_up_its_tables_only_if_every_condition_holds() -> None:
         storage |= {far[0].name: replace(SAFE, is_safe=is_far_safe)} | ({} if is_known else {"node-999": SAFE})
         loads = dict.fromkeys(old.all_nodes, REPORT) | {
             members[0]: replace(REPORT, storage=storage, is_archived=is_archived, client_count=int(not is_free)),
-            members[1]: replace(REPORT, is_current=is_current, has_tables=not is_done),
+            members[1]: replace(REPORT, is_current=is_current, has_tables=not is_done, is_archived=False),
             far[1]: NodeLoad(is_ready=has_gateway),
         }
         hosts = HOSTS if is_upgraded else HOSTS | {"wa2": replace(HOSTS["wa2"], release="old")}
