@@ -754,7 +754,9 @@ class StorageNode:
         cache_bytes = self._limits.cache_bytes
         for view in _largest({view: view.store.cached_bytes for view in self._replicas}, cache_bytes // 2):
             view.store.drop_caches()
-        for view in _largest({view: view.files.memtable_bytes for view in self._replicas}, cache_bytes // 4):
+        # Memtables count as used disk space, of which a small shared disk has little.
+        unwritten_bytes = min(cache_bytes // 4, (self._limits.reserve_bytes // 8 or 1 << 62) - MEMORY_BYTES_MIN)
+        for view in _largest({view: view.files.memtable_bytes for view in self._replicas}, unwritten_bytes):
             self._spawn_for(self._replicas[view], self._flush(self._replicas[view]))
 
     async def _flush(self, replica: _Replica) -> None:

@@ -22,10 +22,13 @@ DISK_PARTS = 4
 
 
 def full_bytes_max(placement: Placement, capacity: Capacity) -> float:
-    """Return the size from which a cluster is converted, or infinity unless its members' hosts have an archive."""
+    """Return the size from which a cluster is converted, or infinity if it lacks an archive or a second zone."""
     hosts = [node.host for node in placement.nodes if node.slot.role == "full"]
     if not all(capacity.hosts[name].backup_target for name in hosts):
         return math.inf
+    for slot in placement.slots_of("storage"):
+        if len({host.zone for host in capacity.hosts.values() if host.region == slot.region}) < 2:
+            return math.inf
     sizes = [capacity.disks[name].total_bytes for name in hosts if name in capacity.disks]
     return min(filter(None, sizes), default=math.inf) / DISK_PARTS
 

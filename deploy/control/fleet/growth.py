@@ -133,7 +133,7 @@ class Growth:
         if any(counts) or not (placement.extras and load.is_current):
             return not any(counts)
         size_max = self._full_bytes_max(placement, Capacity.of(self._state, self._links))
-        return storage_count(self._settings, SIZE_MARGIN * load.size_bytes, size_max) > 0
+        return load.size_bytes < size_max and storage_count(self._settings, SIZE_MARGIN * load.size_bytes, size_max) > 0
 
     def _full_bytes_max(self, placement: Placement, capacity: Capacity) -> float:
         size_max, accounts = conversion.full_bytes_max(placement, capacity), self._store.accounts

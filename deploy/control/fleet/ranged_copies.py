@@ -39,7 +39,7 @@ def progress(state: State, links: Links, store: ClusterStore) -> Changes:
 
 
 def with_storage(placement: Placement, source: RangeSource, capacity: Capacity) -> Placement | None:
-    """Add the storage nodes on which equal shares of the ranges have the most room. Return None if that is too little."""
+    """Add the storage nodes on which equal shares have the most room. Return None if that is too little."""
     slot = placement.slots_of("storage")[0]
     rooms = {
         name: capacity.disks[name].room_bytes for name in capacity.open if capacity.hosts[name].region == slot.region

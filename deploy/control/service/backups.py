@@ -14,6 +14,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -38,6 +39,7 @@ from deploy.control.service.tables import Changes, Tables
 from deploy.control.service.wake_file import ARCHIVE_LAG_NAME, read_erasure, read_position
 from deploy.server.admin.api import await_commits, commit_nothing
 from deploy.server.backup.encryption import EncryptingTarget
+from deploy.server.backup.listing import chain_to, read_listing
 from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read_contents
 from deploy.server.backup.target import BackupError, open_target
 from journal.errors import BorealError
@@ -133,6 +135,13 @@ class SingleScope:
             for old in self.group(key):
                 await self._store.save(new := replace(old, awaits_backup=False))
                 self._lifecycle.follow(old, new)
+
+
+def _reaches(position: int, target: EncryptingTarget) -> bool:
+    """Check whether a backup has a base snapshot by range, and all events from there to a position."""
+    listing = read_listing(target.items(""))
+    chain = chain_to(listing.segments, position)
+    return bool(chain) and any(base.is_by_range and base.oldest >= chain[0].first - 1 for base in listing.bases)
 
 
 class _Job(NamedTuple):
@@ -300,7 +309,11 @@ class Backups:
     async def _take(self, record: Cluster, folder: str, *flags: str, expires: bool = False) -> Contents:
         settings, store, address = self._settings, self._store, self._address(folder)
         options = [data_option(store, record), *[f"--encrypt-to={each}" for each in settings.backup_encrypt_to]]
-        await run_command(store, record, "backup", "take", address, *options, *flags, target=address)
+        # The command wakes the cluster. Its gateways would then commit their leases, which the next backup would find.
+        is_ranged = record.membership is not None and record.membership.is_ranged
+        position = read_position(store.directory(record.identifier))
+        if not (is_ranged and position and await self._in_folder(folder, partial(_reaches, position))):
+            await run_command(store, record, "backup", "take", address, *options, *flags, target=address)
         if expires and settings.backup_keep_days:
             keep = f"--keep={settings.backup_keep_days}"
             await run_command(store, record, "backup", "expire", address, keep, target=address)

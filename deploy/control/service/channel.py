@@ -169,7 +169,8 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         storage: The storage nodes in the range map, by name.
         voters: The names of the voting members, according to its log.
         is_current: A quorum has just confirmed that it has every commit. Its disk may be full.
-        is_archived: Every key can be restored from the archive, and by range unless it `has_tables`.
+        is_archived: Every key can be restored from the archive. Unless it `has_tables`, that is by range, and no base
+            snapshot is in progress.
     """
 
     busy: float = 0.0

@@ -1,7 +1,7 @@
 """Restores a backup, branches a running cluster, or copies it as of a past time through a backup in a scratch folder.
 
 This module runs as a process of its own, because replaying a journal would stall the event loop that routes
-connections. It reads a `CopyOrder` from standard input, and prints a `Failure` if the copy fails. It exits with
+connections. It reads a `CopyOrder` from standard input, and prints a `CopyResult`. It exits with
 `os.EX_TEMPFAIL` if the source has stopped in the meantime, so that the service tries again. It also exits when standard
 input closes, so it never outlives the service.
 """
@@ -13,18 +13,22 @@ import shutil
 import sys
 import tempfile
 import threading
+import time
 from pathlib import Path
 
 import msgspec
 
-from deploy.control.service.clusters import CopyOrder, Failure
+from deploy.control.service.clusters import CopyOrder, CopyResult, Failure, RangeSource
+from deploy.control.service.wake_file import read_erasure
 from deploy.server.admin.api import ControlError, await_commits, borrow_checkpoint, fetch_position, read_control_file
 from deploy.server.backup.branch import create_branch
-from deploy.server.backup.create import BackupWriter
+from deploy.server.backup.create import BackupWriter, require_mark
 from deploy.server.backup.encryption import EncryptingTarget, parse_identities
-from deploy.server.backup.planning import RestorePoint
+from deploy.server.backup.listing import EVENTS, read_listing
+from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.restore import restore, restore_base_only
-from deploy.server.backup.target import BeforeFirstEvent, DirectoryTarget, Unreachable, open_target
+from deploy.server.backup.shares import restore_member, restore_share
+from deploy.server.backup.target import BackupError, BeforeFirstEvent, DirectoryTarget, Unreachable, open_target
 from deploy.server.config import Config
 from deploy.server.confinement import enter_from_environment
 from deploy.server.data.branches import BranchError, update_branches
@@ -33,29 +37,73 @@ from deploy.server.keys.fscrypt import read_wrapped_key, remove_key
 from journal.durable_files import fsync_directory
 from journal.errors import BorealError
 
+UPLOAD_SECONDS_MAX = 30
 
-def copy(order: CopyOrder) -> None:
+
+def copy(order: CopyOrder) -> RangeSource | None:
     """Create the data directory of the copy, unless the source was still empty at that time.
+
+    Return what storage nodes must restore if the directory is that of a member without tables.
 
     Raises:
         Unreachable: The source's journal no longer reaches back to that time.
         ControlError: The source did not run without interruption.
         BorealError, OSError: The source is damaged, or the disk is full.
     """
-    source = Path(order.source_directory)
     config = Config.of(
         data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes, kms_key=order.kms_key
     )
-    if order.backup:
-        identities = parse_identities(order.secret_key, "restore.key") if order.secret_key else []
-        saved = EncryptingTarget(open_target(order.backup), (), identities).with_kms_keys()
-        restore(saved, config, RestorePoint(), is_recent=False, progress=lambda *_: None)
-        return
+    try:
+        if order.backup:
+            return _copy_backup(order, config)
+        _copy_member(order, config)
+    except BeforeFirstEvent:
+        for path in Path(order.data_directory).iterdir():  # an account's user cannot remove the directory itself
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        fsync_directory(order.data_directory)
+    return None
+
+
+def _copy_backup(order: CopyOrder, config: Config) -> RangeSource | None:
+    identities = parse_identities(order.secret_key, "restore.key") if order.secret_key else []
+    saved = EncryptingTarget(open_target(order.backup), (), identities).with_kms_keys()
+    if order.share is not None:
+        restore_share(saved, config, *order.share)
+        return None
+    require_mark(saved)
+    point = _await_upload(order, saved) if order.source_directory else RestorePoint()
+    planned = plan(read_listing(saved.items("")), point, is_recent=True, is_witness=False)
+    if order.allows_ranges and planned.base is not None and planned.base.is_by_range:
+        position, range_count = restore_member(saved, config, planned, point)
+        return RangeSource(position, planned.base.byte_count, range_count)
+    if order.refusal:
+        raise BackupError(order.refusal)
+    restore(saved, config, point, is_recent=bool(order.source_directory), progress=lambda *_: None)
+    return None
+
+
+def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
+    """Wait until the archive has all that the source has acknowledged, and return the point to restore."""
+    unlock_for_command(source := Path(order.source_directory))
+    await_commits(source)
+    position = fetch_position(source)
+    if order.timestamp_us is not None and order.timestamp_us < read_erasure(source.parent):
+        raise Unreachable("the source's history up to that time has been erased")
+    for _ in range(UPLOAD_SECONDS_MAX):
+        newest = max(read_listing(archive.items(EVENTS)).segments, key=lambda each: each.last, default=None)
+        if newest is not None and newest.last >= position:
+            return RestorePoint(commit_ts=min(order.timestamp_us or newest.commit_ts, newest.commit_ts))
+        time.sleep(1)
+    raise ControlError("the source's archive lacks its latest commits")
+
+
+def _copy_member(order: CopyOrder, config: Config) -> None:
+    source = Path(order.source_directory)
     unlock_for_command(source)
     control = read_control_file(source)
+    if control.is_partial:  # unlike a ControlError, this is not tried again
+        raise BranchError("the source's tables have moved to storage nodes; try again, or check backup_target")
     if order.timestamp_us is None:
-        if control.is_partial:  # unlike a ControlError, this is not tried again
-            raise BranchError("the source's tables are on storage nodes; restore a backup instead")
         create_branch(source, config)
         return
     target = EncryptingTarget(DirectoryTarget(Path(order.scratch_directory) / "backup"))
@@ -73,12 +121,7 @@ def copy(order: CopyOrder) -> None:
     if writer.newest is None:
         return
     point = RestorePoint(commit_ts=min(order.timestamp_us, writer.newest.commit_ts))
-    try:
-        restore(target.with_kms_keys(), config, point, is_recent=False, progress=lambda *_: None)
-    except BeforeFirstEvent:
-        for path in Path(order.data_directory).iterdir():  # an account's user cannot remove the directory itself
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
-        fsync_directory(order.data_directory)
+    restore(target.with_kms_keys(), config, point, is_recent=False, progress=lambda *_: None)
 
 
 def _exit_with_service() -> None:
@@ -95,8 +138,8 @@ def main() -> None:
         os.nice(10)
     tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
     try:
-        copy(order)
-        if (data := Path(order.data_directory)).exists() and not order.backup and any(data.iterdir()):
+        result = CopyResult(ranges=copy(order))
+        if (data := Path(order.data_directory)).exists() and order.source_directory and any(data.iterdir()):
             update_branches(Path(order.source_directory), data)
         if read_wrapped_key(data):
             remove_key(data)  # the copy sleeps until its first client
@@ -107,7 +150,8 @@ def main() -> None:
         failure = Failure(
             "SOURCE_TIME_OUT_OF_RANGE" if isinstance(error, Unreachable) else "INTERNAL_ERROR", str(error)
         )
-        sys.stdout.buffer.write(msgspec.json.encode(failure))
+        result = CopyResult(failure)
+    sys.stdout.buffer.write(msgspec.json.encode(result))
 
 
 if __name__ == "__main__":

@@ -151,7 +151,9 @@ class Lifecycle:
                 if failure is not None and cluster.is_returning:
                     await self._store.save(replace(cluster, failure=failure))
                     raise ControlError("it has not been restored")
-                if is_branch or source is None:  # its journal may begin after the API call
+                if (
+                    is_branch or source is None or self._address(cluster, source)
+                ):  # its journal may begin after the API call
                     cluster = replace(cluster, recoverable_since=round(time.time(), 3))
                 if result.ranges is not None and (own := cluster.membership) is not None:
                     cluster = replace(cluster, ranges=result.ranges, membership=replace(own, is_ranged=True))

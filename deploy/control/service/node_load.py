@@ -54,7 +54,7 @@ class LoadMeter:
             load.voters = node.replica.consensus.voters
             load.is_current, load.has_tables = node.has_joined, node.config.node.has_all_tables
             if node.archiver is not None and (state := node.archiver.state).position and not state.error:
-                load.is_archived = load.has_tables or any(base.is_by_range for base in state.bases)
+                load.is_archived = load.has_tables or (not state.progress and any(it.is_by_range for it in state.bases))
         return load
 
 

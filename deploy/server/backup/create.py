@@ -436,7 +436,7 @@ class BackupWriter:
         if chain[0].first > 1 and (base is None or base.oldest < chain[0].first - 1):
             return True
         begun = max([begun_ns(each.manifest) for each in self.listing.bases], default=0)
-        if begun < self.base_after_ns <= time.time_ns() or (self._is_partial and base and not base.is_by_range):
+        if begun < self.base_after_ns <= time.time_ns() or (self._is_partial and not (base and base.is_by_range)):
             return True
         position, base_bytes = (base.position, base.byte_count) if base is not None else (0, 0)
         behind = sum([segment.byte_count for segment in chain if segment.last > position])

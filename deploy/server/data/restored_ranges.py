@@ -25,7 +25,7 @@ def map_writes(view: StorageView, holders: Mapping[Bounds, str]) -> list[Write]:
     """Return the writes that replace the old cluster's map. There are none if it never had one.
 
     Args:
-        holders: The storage node that restores each range, or "" if unknown. It is empty if the members have all tables.
+        holders: The storage node that restores each range, or "" if unknown. It is empty for full members.
     """
     rows = dict.fromkeys(_stored_keys(view, RANGES_STORAGE_ID), b"")
     for bounds, name in holders.items():

@@ -1,0 +1,222 @@
+"""A cluster outgrows its hosts without a command, and keeps its features.
+
+Method: real hosts, each on a file system of its own. The clients compute the expected checksums from what they have
+sent. BOREAL_TEST_HOST_MB=1024 gives the acceptance run its full scale.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import random
+import shutil
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from deploy.control.fleet.state import Placement
+from tests.cluster.test_faults import small_disk
+from tests.deploy.control.fleet.fleets import EAST, Described, Fleet, boreal
+from tests.deploy.control.fleet.test_restoration import destroy
+from tests.deploy.control.service.kinesis import ROLES, TARGETS, Target, ids, running_aws
+
+HOST_MB = int(os.environ.get("BOREAL_TEST_HOST_MB", "96"))
+pytestmark = [pytest.mark.release, pytest.mark.timeout(3600 + 15 * HOST_MB)]
+
+ROW_BYTES = 1900
+SETTINGS = {
+    "idle_seconds": 2,
+    "wake_seconds_max": 300,
+    "gateways_max": 2,
+    "profile": "postgres",
+    "cluster_settings.replica_lost_seconds": 15,
+}
+CHECKSUM = "SELECT count(*), sum(id * ('x' || substr(md5(body), 1, 7))::bit(28)::int) FROM bulk"
+
+
+class Site:
+    """A fleet with one cluster, into whose table `bulk` rows are loaded."""
+
+    def __init__(self, fleet: Fleet, resizes: list[Callable[[int], None]]) -> None:
+        self.fleet, self.resizes, self.began = fleet, resizes, time.monotonic()
+        self.cluster: Described = fleet.client().create_cluster(deletionProtectionEnabled=False)
+        self.row_count = self.checksum = 0
+        self.run("CREATE TABLE bulk (id bigint PRIMARY KEY, tag int, body bytea); CREATE TABLE t (id int PRIMARY KEY)")
+
+    def run(self, statement: str, cluster: Described | None = None) -> list[tuple[object, ...]]:
+        return self.fleet.run(min(self.fleet.services), cluster or self.cluster, statement)
+
+    @property
+    def placement(self) -> Placement:
+        return self.fleet.placement_of(min(self.fleet.services), self.cluster)
+
+    def wait(self, what: str, condition: Callable[[], object] = lambda: True) -> None:
+        while not condition():
+            time.sleep(0.5)
+        used = [shutil.disk_usage(self.fleet.data(each)).used >> 20 for each in sorted(self.fleet.services)]
+        print(f"{time.monotonic() - self.began:.0f} s: {what}; MB by host: {used}", flush=True)
+
+    def load(self, megabytes: int, random_bytes: int = ROW_BYTES) -> None:
+        """Add rows in one session, without any retry."""
+        end = self.row_count + (megabytes << 20) // ROW_BYTES
+        with self.fleet.connect(0, self.cluster) as session:
+            while self.row_count < end:
+                keys = range(self.row_count + 1, self.row_count + 1 + 2 * HOST_MB)
+                rows = [(key, key % 1000, random.randbytes(random_bytes).ljust(ROW_BYTES)) for key in keys]
+                with session.cursor().copy("COPY bulk FROM STDIN (FORMAT binary)") as copy:
+                    copy.set_types(["int8", "int4", "bytea"])
+                    for row in rows:
+                        copy.write_row(row)
+                self.row_count += len(rows)
+                self.checksum += sum(key * int(hashlib.md5(body).hexdigest()[:7], 16) for key, _, body in rows)
+        self.wait(f"loaded {self.row_count * ROW_BYTES >> 20} MB")
+
+    @contextlib.contextmanager
+    def writer(self) -> Iterator[None]:
+        """Commit rows in one session, without any retry."""
+        stop, seconds = threading.Event(), list[float]()
+
+        def write() -> None:
+            with self.fleet.connect(1, self.cluster) as session:
+                while not stop.wait(0.25):
+                    began = time.monotonic()
+                    session.execute("INSERT INTO t VALUES (%s)", [len(seconds)])
+                    seconds.append(time.monotonic() - began)
+
+        with ThreadPoolExecutor(1) as thread, contextlib.ExitStack() as ending:
+            ending.callback(stop.set)
+            writing = thread.submit(write)
+            yield
+        writing.result()
+        assert self.run("SELECT count(*) FROM t") == [(len(seconds),)]
+        print(f"the writer made {len(seconds)} commits without an error; the slowest took {max(seconds):.1f} s")
+
+    def grow(self, megabytes: int, random_bytes: int = ROW_BYTES) -> None:
+        with self.writer():
+            self.load(megabytes, random_bytes)
+            self.wait("ranged", lambda: self.placement.layout == "ranged")
+
+    def check(self, what: str, cluster: Described | None = None) -> None:
+        assert self.run(CHECKSUM, cluster) == [(self.row_count, self.checksum)]
+        self.wait(f"the checksum matches {what}")
+
+    def await_copy(self, copy: Described) -> None:
+        dsql, name = self.fleet.client(), copy["identifier"]
+        self.wait("copied", lambda: dsql.get_cluster(identifier=name)["status"] != "CREATING")
+        assert self.fleet.placement_of(0, copy).layout == "ranged"
+
+    def sleep(self) -> None:
+        self.fleet.sleep()
+        self.wait("asleep")
+        self.run("SELECT * FROM bulk WHERE id = 1")
+        self.wait("awake")
+        self.check("after sleep")
+
+    def branch(self) -> None:
+        self.await_copy(branch := self.fleet.branch(self.cluster))
+        self.check("in a branch", branch)
+        self.run("DELETE FROM bulk WHERE id = 1", branch)
+        assert self.run("SELECT id FROM bulk WHERE id = 1") == [(1,)]
+        dsql, name = self.fleet.client(), branch["identifier"]
+        dsql.update_cluster(identifier=name, deletionProtectionEnabled=False)
+        dsql.delete_cluster(identifier=name)
+        self.wait("the branch is deleted", lambda: not any(self.fleet.root.glob(f"*/service/clusters/{name}*")))
+        assert any((self.fleet.root / "archive/fleet" / name / "ranges").iterdir())
+
+    def lose_a_range(self) -> None:
+        """Destroy the files of the storage nodes that have the first range."""
+        self.fleet.sleep()  # the archive then has a base snapshot by range
+        names = [
+            name
+            for (name,) in self.run("SELECT node FROM sys.ranges WHERE range = (SELECT min(range) FROM sys.ranges)")
+        ]
+        nodes = {node.host: node for node in self.placement.extras if node.name in names}
+        hosts = [each for each in self.fleet.services if self.fleet.name(each) in nodes]
+        assert len(hosts) >= 2
+        self.fleet.power_off(*hosts)
+        for each in hosts:
+            shutil.rmtree(self.fleet.data(each) / "clusters" / nodes[self.fleet.name(each)].identifier / "data")
+        self.fleet.start(*hosts)
+        self.check("after the loss of both replicas")
+
+    def restore(self) -> None:
+        fleet = self.fleet
+        fleet.sleep()
+        key = shutil.copy(fleet.data(0) / "fleet.key", fleet.root)
+        destroy(fleet)
+        boreal("fleet", "restore", fleet.root / "archive", "--key", key, "--config", fleet.config(0))
+        fleet.start(*range(len(fleet.regions)))
+        self.await_copy(self.cluster)
+        self.check("after the loss of the fleet")
+
+
+@contextlib.contextmanager
+def site_of(path: Path, host_count: int, **settings: object) -> Iterator[Site]:
+    with contextlib.ExitStack() as stack:
+        resizes = [stack.enter_context(small_disk(path / str(number), HOST_MB)) for number in range(host_count)]
+        fleet = Fleet(path, *[EAST] * host_count, backup_target=str(path / "archive"), **SETTINGS, **settings)
+        yield Site(stack.enter_context(fleet), resizes)
+
+
+def test_eight_hosts_hold_twice_the_size_of_one(tmp_path: Path) -> None:
+    with site_of(tmp_path, 8) as site:
+        site.grow(2 * HOST_MB)
+        site.run("CREATE INDEX ON bulk (tag)")
+        assert site.run("SELECT count(*) FROM bulk WHERE tag = 0") == [(site.row_count // 1000,)]
+        site.sleep()
+        site.lose_a_range()
+        site.restore()
+        for resize in site.resizes:  # two replicas each of the cluster and its branch would fill the disks completely
+            resize(2 * HOST_MB)
+        site.branch()
+
+
+@pytest.mark.parametrize("feature", [Site.branch, Site.lose_a_range, Site.restore])
+def test_a_grown_cluster_is_copied_from_its_archive(tmp_path: Path, feature: Callable[[Site], None]) -> None:
+    with site_of(tmp_path, 3) as site:
+        site.grow(HOST_MB // 4, random_bytes=16)
+        feature(site)
+
+
+def test_all_processes_are_killed_at_each_step_of_the_conversion(tmp_path: Path) -> None:
+    def step() -> tuple[str, int]:
+        placement = site.placement
+        return placement.layout, sum(node.has_tables for node in placement.nodes)
+
+    with site_of(tmp_path, 3) as site:
+        site.load(HOST_MB // 4, random_bytes=16)
+        while True:
+            last = step()
+            site.fleet.power_off(0, 1, 2)
+            site.fleet.start(0, 1, 2)
+            if last == ("ranged", 0):
+                break
+            site.wait(f"went on after a kill at {last}", lambda last=last: step() != last)
+        site.check("after the kills")
+
+
+def test_a_grown_cluster_streams_is_metered_and_fills_its_fleet(tmp_path: Path) -> None:
+    with running_aws(), site_of(tmp_path, 3, stream_targets_allowed=[TARGETS], stream_roles_allowed=[ROLES]) as site:
+        site.grow(HOST_MB // 4, random_bytes=16)
+        stream = (kinesis := Target(site.cluster)).attach(dsql := site.fleet.client())
+        site.sleep()
+        site.run("INSERT INTO t VALUES (-7)")
+        kinesis.await_rows(-7)
+        dsql.delete_stream(**ids(stream))
+        [listed] = site.fleet.services[0].call("GetOverview")["clusters"]
+        assert {each["role"] for each in listed["members"]} == {"journal", "gateway", "storage"}
+        assert 1 < listed["sizeBytes"] / (site.row_count * ROW_BYTES) < 1.1
+        for data in map(site.fleet.data, range(3)):
+            total, _, free = shutil.disk_usage(data)
+            (data.parent / "junk").write_bytes(bytes(max(free - total * 3 // 10, 0)))
+        with pytest.raises(psycopg.errors.DiskFull):
+            site.load(HOST_MB)
+        site.sleep()
+        assert site.run("DELETE FROM bulk WHERE id = 1 RETURNING id") == [(1,)]
+        site.run("DROP TABLE bulk")
