@@ -22,10 +22,13 @@ DISK_PARTS = 4
 
 
 def full_bytes_max(placement: Placement, capacity: Capacity) -> float:
-    """Return the size from which a cluster is converted, or infinity unless its members' hosts have an archive."""
+    """Return the size from which a cluster is converted, or infinity if it lacks an archive or a second zone."""
     hosts = [node.host for node in placement.nodes if node.slot.role == "full"]
     if not all(capacity.hosts[name].backup_target for name in hosts):
         return math.inf
+    for slot in placement.slots_of("storage"):
+        if len({host.zone for host in capacity.hosts.values() if host.region == slot.region}) < 2:
+            return math.inf
     sizes = [capacity.disks[name].total_bytes for name in hosts if name in capacity.disks]
     return min(filter(None, sizes), default=math.inf) / DISK_PARTS
 
@@ -64,9 +67,14 @@ def next_placement(
     if not any(node.has_tables for node in members):
         return replace(placement, layout="ranged")
     ready = {node.slot for node in placement.extras if node.state == "member" and load_of(node).is_ready}
+    is_archived = any(load_of(node).is_archived for node in members)  # other regions may have other targets
     for node in reversed(members) if ready.issuperset(placement.slots_of("gateway")) else ():
         is_free = not load_of(node).client_count or node in idle or capacity.is_filling(node.host)
-        if node.has_tables and is_free and not obstacle(placement, load_of(node), capacity):
+        if (
+            node.has_tables
+            and is_free
+            and not obstacle(placement, replace(load_of(node), is_archived=is_archived), capacity)
+        ):
             nodes = [replace(each, has_tables=False) if each == node else each for each in placement.nodes]
             return replace(placement, nodes=tuple(nodes))
     return placement
