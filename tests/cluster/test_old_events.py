@@ -18,6 +18,7 @@ import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -72,8 +73,8 @@ class Writer:
                     time.sleep(0.005)
 
 
-@pytest.fixture
-def servers() -> Iterator[list[Server]]:
+@pytest.fixture(params=["base snapshot", "archive"])
+def servers(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Server]]:
     ports = {name: free_port() for name in NAMES}
     members = ",".join(f"{name}=127.0.0.1:{port}{'/witness' * (name == 'n3')}" for name, port in ports.items())
     found = [
@@ -82,6 +83,7 @@ def servers() -> Iterator[list[Server]]:
             node_name=name,
             members=members,
             peer_tls="off",
+            archive=str(tmp_path) if request.param == "archive" else "",
             leader_preferred="n1",
             join_seconds="25",  # a node that starts without the others prints a different ready line
             retention_hours="0.0002",

@@ -191,6 +191,7 @@ class CopyOrder(msgspec.Struct, frozen=True):
         allows_ranges: The copy may be a member without tables.
         refusal: Why it may not have all tables, or "".
         share: For a storage node, the last three arguments of `restore_share`.
+        archive: The address of the source's archive, which becomes `backup` if it replaces the source's base snapshot.
     """
 
     source_directory: str
@@ -204,6 +205,7 @@ class CopyOrder(msgspec.Struct, frozen=True):
     allows_ranges: bool = False
     refusal: str = ""
     share: tuple[int, int, int] | None = None
+    archive: str = ""
 
 
 class CopyResult(msgspec.Struct, frozen=True):

@@ -32,6 +32,8 @@ from deploy.server.backup.target import BackupError, BeforeFirstEvent, Directory
 from deploy.server.config import Config
 from deploy.server.confinement import enter_from_environment
 from deploy.server.data.branches import BranchError, update_branches
+from deploy.server.data.erasure import load_finished
+from deploy.server.data.view_consumer import archive_of
 from deploy.server.keys.directory import unlock_for_command
 from deploy.server.keys.fscrypt import read_wrapped_key, remove_key
 from journal.durable_files import fsync_directory
@@ -53,6 +55,10 @@ def copy(order: CopyOrder) -> RangeSource | None:
     config = Config.of(
         data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes, kms_key=order.kms_key
     )
+    if order.archive and not order.backup:
+        unlock_for_command(source := Path(order.source_directory))
+        if archive_of(source):
+            order = msgspec.structs.replace(order, backup=order.archive, allows_ranges=False)
     try:
         if order.backup:
             return _copy_backup(order, config)
@@ -87,7 +93,9 @@ def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
     unlock_for_command(source := Path(order.source_directory))
     await_commits(source)
     position = fetch_position(source)
-    if order.timestamp_us is not None and order.timestamp_us < read_erasure(source.parent):
+    # The archive still has erased rows, and only a copy that includes the request erases them again.
+    erased_us = max(read_erasure(source.parent), load_finished(source).finished_us)
+    if order.timestamp_us is not None and order.timestamp_us < erased_us:
         raise Unreachable("the source's history up to that time has been erased")
     for _ in range(UPLOAD_SECONDS_MAX):
         newest = max(read_listing(archive.items(EVENTS)).segments, key=lambda each: each.last, default=None)
@@ -109,6 +117,8 @@ def _copy_member(order: CopyOrder, config: Config) -> None:
     target = EncryptingTarget(DirectoryTarget(Path(order.scratch_directory) / "backup"))
     # A checkpoint of the present tables is of no use for an earlier time, but the source's own base snapshot is.
     with borrow_checkpoint(source, oldest=True) as base:
+        if order.archive and archive_of(source):
+            raise ControlError("the archive has just replaced the source's base snapshot")
         writer = BackupWriter(target, source)
         await_commits(source)  # the source may be a follower
         writer.advance_to(fetch_position(source))

@@ -186,6 +186,7 @@ class Lifecycle:
         config, address = self._store.node_config(cluster), self._address(cluster, source)
         if source is None and not address:
             return CopyResult()
+        origin = self._store.get(source.identifier) if source and source.timestamp_us is not None else None
         own, ranges = cluster.membership, cluster.ranges
         isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
         secret_key = recipient = ""
@@ -203,6 +204,7 @@ class Lifecycle:
             secret_key,
             allows_ranges=own is not None,
             refusal=refusal,
+            archive=self._settings.archive_of(origin.backup_folder) if origin else "",
             share=(ranges.position, own.number % ranges.count, ranges.count) if own and ranges else None,
         )
         if isolation is not None:
@@ -210,7 +212,9 @@ class Lifecycle:
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.
         async with (
             self._supervisor.awake(source.identifier) if source else contextlib.nullcontext(),
-            command_environment(isolation, directory, cluster.owner, address, recipient) as environment,
+            command_environment(
+                isolation, directory, cluster.owner, address or order.archive, recipient
+            ) as environment,
         ):
             process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "deploy.control.service.copy_process"),

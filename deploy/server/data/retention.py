@@ -81,10 +81,12 @@ class Limits(NamedTuple):
     Attributes:
         age_us: Events older than this are removed.
         bytes_max: The oldest events are removed until the rest fit in this size.
+        is_for_recovery: Whether `age_us` is a recovery period, which an archive can provide instead.
     """
 
     age_us: int = 0
     bytes_max: int = 0
+    is_for_recovery: bool = False
 
 
 class RetentionHold(NamedTuple):
@@ -281,10 +283,11 @@ class Retention:
 
     @property
     def _age_us(self) -> int:
-        """Return the age limit in force. It is never less than that of row versions, whose events CDC and undo read."""
-        if self._limits.age_us or not self._view_retention_us or not self._archive_for(self._log.first_position - 1):
+        """Return the age limit in force. An archive leaves the events that `sys.undo` has row versions for."""
+        is_chosen = self._limits.age_us and not self._limits.is_for_recovery
+        if is_chosen or not self._view_retention_us or not self._archive_for(self._log.first_position - 1):
             return self._limits.age_us
-        return max(ARCHIVED_AGE_US, self._view_retention_us)
+        return min(max(ARCHIVED_AGE_US, self._view_retention_us), self._limits.age_us or 1 << 63)
 
     async def _tend_base(self) -> None:
         """Delete the base snapshot once the archive replaces it, and create it again if that is no longer used."""
@@ -302,6 +305,8 @@ class Retention:
 
     async def _enforce_limits(self) -> None:
         beginning, self._held_by = self._choose()
+        if self.archive is not None and self._held_by == ARCHIVE:
+            self.archive.hurry()
         if beginning is None:
             if self._held_by == RECENT and self._log.commit_ts < self.now_us() - self._keeper.kept_us:
                 await self._replica.commit_nothing()  # on a full disk, no other commit moves the journal's time

@@ -159,7 +159,7 @@ def storage_problems(storage: Overview) -> Iterator[str]:
     if count := readable.count(1):
         yield (
             f"{count} of {len(readable)} ranges have only one serving replica. If its disk fails, they must be rebuilt "
-            "from the journal or restored from a backup."
+            "from the archive or the journal, or restored from a backup."
         )
 
 

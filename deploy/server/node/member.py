@@ -266,7 +266,11 @@ class Member(JournalPart):
     def _retention(self) -> Retention:
         settings, replica = self.config.retention, self.replica
         return Retention(
-            Limits(round(settings.journal_retention_hours * HOUR_US), settings.journal_bytes_max),
+            Limits(
+                round(settings.journal_retention_hours * HOUR_US),
+                settings.journal_bytes_max,
+                bool(self.context.hosted_as),
+            ),
             self.context.directory / BASE_NAME,
             replica,
             self.view,

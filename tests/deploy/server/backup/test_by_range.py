@@ -27,6 +27,7 @@ from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.parts import read_parts
 from deploy.server.backup.planning import RestorePoint
 from deploy.server.backup.prune import expire, read_backup, spans, verify
+from deploy.server.backup.rebuild import rebuild_view
 from deploy.server.backup.restore import restore
 from deploy.server.backup.segments import next_segment
 from deploy.server.backup.target import BackupError, Unreachable
@@ -34,7 +35,7 @@ from deploy.server.data.verify import verify_directory, verify_storage_node
 from journal.configuration import Peer
 from journal.errors import CorruptData
 from storage.catalog.objects import Table
-from storage.comparison import apply_all, contents, differing_versions
+from storage.comparison import apply_all, compare, contents, differing_versions
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import END_KEY, FIRST_KEY, RangeMap
@@ -327,3 +328,22 @@ def test_a_flipped_row_is_named(
     if target is None:
         assert report.integrity is not None
         assert (report.integrity.row_count, report.integrity.violations) == (50 + 1 + 10, [])
+
+
+@pytest.mark.parametrize("case", ["merged", "system", "all", "lost files"])
+def test_a_view_is_rebuilt_from_manifests(history: History, tmp_path: Path, case: str) -> None:
+    merged = Bounds(history.ranges[1].low, keys.prefix(1 << 20, 0))
+    bounds = {"system": SYSTEM_KEYS, "all": ALL_KEYS}.get(case, merged)
+    target = opened(shutil.copytree(history.backup, tmp_path / "backup"))
+    if case == "lost files":
+        shutil.rmtree(tmp_path / "backup" / "files")
+    else:
+        target.remove([read_backup(target).segments[0].name])  # a replay from position 1 is then impossible
+    position = rebuild_view(target, bounds, tmp_path / "built").position
+    assert position >= history.positions[-1]
+    replay(history.data, tmp_path / "replayed", bounds, position)
+    with (
+        closing(StorageView(tmp_path / "built", bounds=bounds)) as built,
+        closing(StorageView(tmp_path / "replayed", bounds=bounds)) as replayed,
+    ):
+        assert (built.bounds, compare(built, replayed)) == (bounds, [])

@@ -19,6 +19,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from deploy.control.service.clusters import CopyOrder
+from deploy.control.service.copy_process import copy
 from deploy.server.backup import archiver
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget
@@ -176,8 +178,12 @@ def test_the_archive_stands_in_for_what_it_has(tmp_path: Path, monkeypatch: pyte
         with urllib.request.urlopen(
             f"http://127.0.0.1:{node.http_port}/v1/stream?from={position}", timeout=120
         ) as lines:
-            rows = (each["after"]["i"] for each in map(json.loads, lines) if each.get("after"))
+            rows = (each["after"]["i"] for line in lines for each in json.loads(line).get("changes", ()))
             assert [next(rows) for _ in range(ROW_COUNT)] == [*range(1, ROW_COUNT + 1)]
+        at_us = time.time_ns() // 1000
+        value(node, "INSERT INTO t DEFAULT VALUES")
+        copy(CopyOrder(str(data), at_us, str(tmp_path), str(tmp_path / "copy"), 1 << 20, archive=archive))
+        assert verify_directory(tmp_path / "copy").integrity.row_count == ROW_COUNT
         assert node.archiver is not None
         node.archiver.request_base()
         until(node, lambda: node.archiver and node.archiver.state.bases)
@@ -189,7 +195,7 @@ def test_the_archive_stands_in_for_what_it_has(tmp_path: Path, monkeypatch: pyte
         pass
     shutil.move(tmp_path / "away", archive)
     with default_node(data) as node:  # without the setting, the base snapshot comes back
-        assert value(node, "SELECT count(*) FROM t") == ROW_COUNT
+        assert value(node, "SELECT count(*) FROM t") == ROW_COUNT + 1
         until(node, lambda: not archive_of(data))
     assert verify_directory(data).ok
 
