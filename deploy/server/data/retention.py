@@ -295,10 +295,9 @@ class Retention:
         if self._view is None or log.first_position == 1 or self._base_lock.locked():
             return
         start = RetentionPoint(log.first_position - 1, log.retained_after, log.first_lsn)
-        is_abandoned = current and (self.archive is None or self.archive.held_after is None)
-        if (
-            is_abandoned or self._archive_for(start.position) not in ("", current)
-        ) and time.monotonic() > self._retry_at:
+        archived = None if self.archive is None else self.archive.held_after
+        is_known = archived is None or archived >= start.position
+        if is_known and self._archive_for(start.position) != current and time.monotonic() > self._retry_at:
             async with self._base_lock:
                 if not await self._prepare(start):
                     self._retry_at = time.monotonic() + RETRY_SECONDS

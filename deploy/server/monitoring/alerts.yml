@@ -121,6 +121,20 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}A backup of {{ $labels.instance }} is overdue. Check `boreal status`, or that `boreal data backup` runs."
+      - alert: BorealArchiveBehind
+        expr: "boreal_archive_lag_seconds > 300 or boreal_archive_failing == 1"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The archive of {{ $labels.instance }} is slow, full or unreachable. Run `boreal status` for the reason."
+      - alert: BorealHistoryShortens
+        expr: "boreal_history_ratio > 0.7"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} will give up history for lack of disk space. Run `boreal status` for the details."
       - alert: BorealJournalHeld
         expr: "boreal_journal_held == 1"
         for: 1h

@@ -36,6 +36,7 @@ from journal.feeds.base_transfer import BaseWanted
 from journal.feeds.catch_up import CatchUp, CatchUpMarker, StillVoter, read_mark
 from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedRecords, FeedRefused
 from journal.log.event_log import EventLog
+from journal.log.event_segments import SegmentHeader
 from journal.log.raft_log import RaftLog
 from journal.log.snapshot import save_snapshot
 from journal.log.timelines import Timelines
@@ -634,6 +635,7 @@ class StaleFeed:
         self.asked: list[str] = []
         self.position = self.open_part = self.raft_index = 0
         self.timelines = Timelines()
+        self.beginning = SegmentHeader(1, 1, 1, 0, b"", 0, 0)
 
     @property
     def events(self) -> Any:
@@ -679,6 +681,14 @@ def test_configuration_from_peers_without_a_leader_is_not_conclusive(monkeypatch
     feed = StaleFeed(current_after=50, is_newest=False)
     asyncio.run(CatchUp(cast(FeedClient, feed), feed, lambda: True).run())
     assert len(feed.asked) == 50
+
+
+def test_a_member_does_not_resume_before_the_floor_of_its_base_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(catch_up, "RETRY_SECONDS", 0.0)
+    feed = StaleFeed(current_after=0)
+    feed.beginning.judged_through = 1
+    asyncio.run(CatchUp(cast(FeedClient, feed), feed, lambda: len(feed.asked) < 5).run())
+    assert len(feed.asked) == 5
 
 
 class ReturningPeer(StaleFeed):
