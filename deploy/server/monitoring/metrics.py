@@ -42,6 +42,7 @@ from journal.system import resident_bytes
 from storage import waiting
 
 if TYPE_CHECKING:
+    from deploy.server.backup.archiver import Archiver
     from deploy.server.config import Config
     from deploy.server.data.disk_space import DiskSpace
     from deploy.server.data.retention import RetainedEvents, Retention
@@ -126,6 +127,10 @@ class Node(Protocol):
     @property
     def disk(self) -> DiskSpace:
         """Return the space on the file system of the data directory."""
+
+    @property
+    def archiver(self) -> Archiver | None:
+        """Return the archiver of a member that has an archive."""
 
     @property
     def retention(self) -> Retention | None:
@@ -505,12 +510,12 @@ METRICS: tuple[Metric, ...] = (
     gauge(
         "boreal_archive_lag_seconds",
         "Age of the oldest commit that the archive is not known to have.",
-        lambda node: None if (archiver := node.journal.context.archiver) is None else archiver.lag_seconds,
+        lambda node: None if node.archiver is None else node.archiver.lag_seconds,
     ),
     gauge(
         "boreal_archive_failing",
         "1 if the latest attempt to update or read the archive has failed. `boreal status` shows the reason.",
-        lambda node: None if (archiver := node.journal.context.archiver) is None else bool(archiver.state.error),
+        lambda node: None if node.archiver is None else bool(node.archiver.state.error),
     ),
     gauge(
         "boreal_history_ratio",

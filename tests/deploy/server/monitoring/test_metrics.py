@@ -92,6 +92,7 @@ def test_a_node_counts_errors_and_shows_the_view_without_writing(node: Node, mon
     missing = {each.name for each in METRICS if not each.labels and not names.issuperset(each.series)}
     assert missing == {
         *("boreal_backup_timestamp_seconds", "boreal_backup_overdue", "boreal_replication_lag_seconds"),
+        *("boreal_archive_lag_seconds", "boreal_archive_failing"),  # this node has no archive
         # tests/cluster/test_roles.py reads those of gateways and storage nodes
         *("boreal_feed_lag_seconds", "boreal_range_replicas", "boreal_remote_read_waits"),
         *("boreal_remote_reads", "boreal_remote_reads_repeated", "boreal_remote_reads_failed"),
@@ -168,7 +169,10 @@ def test_no_secret_of_a_target_is_written_down(tmp_path: Path) -> None:
 def test_a_witness_shows_members_and_no_clients() -> None:
     witness: Any = SimpleNamespace(
         services=None,
-        journal=SimpleNamespace(view=None, placer=None, lag_seconds=None, range_views=None),
+        journal=SimpleNamespace(
+            view=None, placer=None, lag_seconds=None, range_views=None, versions=SimpleNamespace(fill=0)
+        ),
+        archiver=None,
         retention=None,
         local_gateways=None,
         memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),
