@@ -59,6 +59,7 @@ class Status(msgspec.Struct, array_like=True):
         has_holders: Whether members hold read leases.
         is_standby: Whether it has no vote in a cluster with several regions, and so learns of commits late.
         room_bytes: The free disk space of a quorum, beyond its reserve.
+        pacing_bytes: As in `journal.raft.free_space`.
     """
 
     is_ready: bool
@@ -76,6 +77,7 @@ class Status(msgspec.Struct, array_like=True):
     has_holders: bool = False
     is_standby: bool = False
     room_bytes: int = 0
+    pacing_bytes: int = 0
 
 
 class Read(msgspec.Struct, array_like=True):

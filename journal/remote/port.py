@@ -136,6 +136,7 @@ class MemberPort:
             replica.reads.has_holders,
             not replica.consensus.is_voter and transport.is_multi_region(),
             replica.space.disk_bytes,
+            replica.space.pacing_bytes,
         )
 
     def _closed_us(self) -> int:

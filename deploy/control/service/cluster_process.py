@@ -47,6 +47,7 @@ from deploy.control.service.channel import (
     Status,
     Stopped,
     Stopping,
+    Upload,
     Wake,
 )
 from deploy.control.service.clusters import SYSTEM
@@ -58,6 +59,7 @@ from deploy.control.service.quota_agent import QuotaAgent
 from deploy.control.service.stream_agent import StreamAgent
 from deploy.control.service.streams import Grant, StreamOrders
 from deploy.control.service.wake_file import (
+    ARCHIVE_LAG_NAME,
     DAMAGED_NAME,
     DIFFERS_NAME,
     ERASURE_NAME,
@@ -76,6 +78,8 @@ from deploy.server.data_directory import lock, wait_until_free
 from deploy.server.keys.fscrypt import remove_key
 from deploy.server.keys.kms import KeyInaccessible
 from deploy.server.keys.watch import stop_watching
+from deploy.server.node.gateway_sql import GatewayClient
+from deploy.server.node.member import Member
 from deploy.server.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
@@ -155,6 +159,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
             stop_watching()
             remove_key(data)
         _note_history(node)
+        _note_archive(node)
         write_position(data.parent, node.journal.position)
         write_wake_time(data.parent, wake_at)
         if not process.moved.may_forward:
@@ -178,6 +183,15 @@ def _note_history(node: Node) -> None:
     if node.config.node.members and node.config.node.is_member:
         note = HistoryNote(node.replica.events.end, node.replica.histories.applied)
         write_history(Path(node.config.node.data_directory).parent, note)
+
+
+def _note_archive(node: Node) -> None:
+    if node.archiver is not None and node.view is not None:
+        state, directory = node.archiver.state, Path(node.config.node.data_directory).parent
+        lags = state.position < node.journal.position if node.stopped.is_set() else bool(state.error)
+        if lags != (directory / ARCHIVE_LAG_NAME).exists():
+            with contextlib.suppress(OSError):  # the scheduled backup follows in any case
+                write_note(directory, ARCHIVE_LAG_NAME, "" if lags else None)
 
 
 @contextlib.contextmanager
@@ -259,6 +273,7 @@ class _ClusterProcess:
             sleep_at = self._sleep_at()
             self._finish_transition()
             self._note_erasure()
+            _note_archive(node)
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
             if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
@@ -317,7 +332,7 @@ class _ClusterProcess:
         self._node.hasten_election()
         if self._transition is not None:
             self._transition.cancel()
-        if self._demand == "none" and self._node.listener is not None:
+        if self._demand == "none" and self._node.config.node.kind not in ("witness", "storage node"):
             self._begin_transition("starting", self._start_demand())
         else:
             self._demand, self._transition = "active", None
@@ -343,8 +358,9 @@ class _ClusterProcess:
 
     async def _start_demand(self) -> None:
         node = self._node
-        if self._has_peers and node.member is not None and node.services is not None:
-            await wait_for_quorum(node.member)
+        if self._has_peers and isinstance(node.journal, Member | GatewayClient):
+            await wait_for_quorum(node.journal)
+        if self._has_peers and node.services is not None:
             await node.services.region.join()
 
     async def _end_demand(self) -> None:
@@ -376,7 +392,10 @@ class _ClusterProcess:
         node, now = self._node, time.monotonic()
         is_led = node.journal.leader_name not in (None, node.journal.name)
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
-            self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
+            due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
+            # A gateway loses the job lease when the members go to sleep, which may be before it notices that.
+            may_forget = node.member is not None or self._demand != "none"
+            self._due_at = due_at if may_forget else min(due_at, self._due_at)
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:
@@ -455,6 +474,8 @@ class _ClusterProcess:
                     self._listener.registry.cancel(message.process_id, message.secret)
                 case StreamOrders() | Grant():
                     self._streams.receive(message)
+                case Upload() if self._node.config.archive.archive.endswith(f"/{message.folder}"):
+                    self._node.uploads_until = time.monotonic() + message.seconds
                 case Limits() if self.quotas is not None:
                     self.quotas.apply(message)
                 case Reload() if self._has_started:

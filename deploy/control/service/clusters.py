@@ -27,7 +27,7 @@ import shutil
 import time
 import weakref
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -52,6 +52,7 @@ SET_ASIDE_NAME = "set-aside"
 SYSTEM = "system"
 """The identifier of the cluster that stores a fleet's control state."""
 DAY_SECONDS = 86_400
+RANGES_PER_DISK_MIN = 32
 RESERVE_BYTES = 2 << 20
 _RESERVE_STEP_BYTES = 64 << 10
 _TEMPORARY = ".tmp"
@@ -84,6 +85,7 @@ class Membership(msgspec.Struct, frozen=True):
         is_founder: Whether it starts the journal. Any other member gets its data from those in `members`.
         credentials: The contents of `CREDENTIAL_NAMES`, which are valid only among the nodes of this journal.
         issuers: The hosts whose nodes the credentials accept, each with the fingerprint of its certificate.
+        is_ranged: The cluster's tables are on storage nodes, and this node is not a member that still has them.
     """
 
     journal: str
@@ -96,6 +98,12 @@ class Membership(msgspec.Struct, frozen=True):
     conflict_window_seconds: int = 300
     peers: tuple[PeerCluster, ...] = ()
     issuers: dict[str, str] = {}
+    is_ranged: bool = False
+
+    @property
+    def roles(self) -> tuple[str, ...]:
+        """Return the node setting of that name."""
+        return ("journal",) if self.role == "full" and self.is_ranged else _NODE_ROLES[self.role]
 
     @property
     def is_member(self) -> bool:
@@ -108,7 +116,8 @@ class Membership(msgspec.Struct, frozen=True):
         return {
             "cluster": self.journal,
             **({"node_id": self.number} if self.is_member else {"node_name": self.own.name}),
-            "roles": _NODE_ROLES[self.role],
+            "roles": self.roles,
+            "without_tables": self.role == "full" and self.is_ranged,
             "members": self.members,
             "joining": self.is_member and not self.is_founder,
             "peer_host": self.own.host,
@@ -124,10 +133,28 @@ class Source(msgspec.Struct, frozen=True):
     """The cluster that another one is a copy of, and the last commit timestamp that the copy includes.
 
     Without a timestamp the copy is a branch, which has all commits up to the time when it is made.
+
+    Attributes:
+        kms_keys: In a fleet's record of a node, those of the source and its peers. Any may protect their archive.
     """
 
     identifier: str
     timestamp_us: int | None
+    kms_keys: tuple[str, ...] = ()
+
+
+class RangeSource(msgspec.Struct, frozen=True):
+    """The backup from which storage nodes restore the tables of a copy (`deploy.server.backup.shares`).
+
+    Attributes:
+        size_bytes: The size of its base snapshot.
+        count: The number of shares. Until the fleet has chosen that, it is the number of ranges.
+    """
+
+    position: Annotated[int, msgspec.Meta(ge=1, le=1 << 62)]
+    size_bytes: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+    count: Annotated[int, msgspec.Meta(ge=1, le=1 << 31)]
+    address: str = ""
 
 
 class BackupSource(msgspec.Struct, frozen=True):
@@ -160,6 +187,11 @@ class CopyOrder(msgspec.Struct, frozen=True):
     Attributes:
         data_directory, journal_segment_bytes, kms_key: Settings of the new cluster.
         backup, secret_key: The address of a backup to restore in place of the source, and the text of a key for it.
+            With a source, it is the archive of one that has no tables.
+        allows_ranges: The copy may be a member without tables.
+        refusal: Why it may not have all tables, or "".
+        share: For a storage node, the last three arguments of `restore_share`.
+        archive: The address of the source's archive, which becomes `backup` if it replaces the source's base snapshot.
     """
 
     source_directory: str
@@ -170,6 +202,17 @@ class CopyOrder(msgspec.Struct, frozen=True):
     kms_key: str = ""
     backup: str = ""
     secret_key: str = ""
+    allows_ranges: bool = False
+    refusal: str = ""
+    share: tuple[int, int, int] | None = None
+    archive: str = ""
+
+
+class CopyResult(msgspec.Struct, frozen=True):
+    """The output of `deploy.control.service.copy_process`."""
+
+    failure: Failure | None = None
+    ranges: RangeSource | None = None
 
 
 class Receipt(msgspec.Struct, frozen=True):
@@ -199,6 +242,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         is_suspended: The operator has shut out its clients. Backups and repairs continue.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
+        ranges: Set in such a record while the node founds a copy whose members have no tables.
     """
 
     identifier: str
@@ -230,11 +274,17 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     profile: str = ""
     owner_verifier: str = ""
     is_suspended: bool = False
+    ranges: RangeSource | None = None
 
     @property
     def journal_key(self) -> str:
         """Return a name that all peers and nodes of the cluster have in common: the ID of the first peer."""
         return self.placement or self.identifier
+
+    @property
+    def backup_folder(self) -> str:
+        """Return its folder in `backup_target`. Joining a fleet, or a restore with it, makes it another database."""
+        return f"fleet/{self.membership.journal}" if self.membership is not None else self.identifier
 
     @property
     def origin(self) -> tuple[str, int]:
@@ -393,12 +443,20 @@ class ClusterStore:
             own |= {"profile": "dsql", "authentication": "scram", "commit_failure_share": 0.0}
             # Tenants stop at half of their reserve, so deletions and revocations work on a disk that they have filled.
             own["disk_reserve_bytes"] = default_reserve_bytes(shutil.disk_usage(self._root).total) // 16
-        return settings.cluster_config(cluster.profile).replace(
+        config = settings.cluster_config(cluster.profile)
+        if cluster.membership is not None:
+            fitted_bytes = shutil.disk_usage(self._root).total // RANGES_PER_DISK_MIN or config.ranges.range_bytes_max
+            own["range_bytes_max"] = min(config.ranges.range_bytes_max, fitted_bytes)
+            own["zone"] = settings.availability_zone
+        return config.replace(
             **own,
             data_directory=str(directory / DATA_NAME),
             cluster_policy_file=str(directory / POLICY_NAME),
             cluster_arn=settings.cluster_arn(cluster.account, cluster_of(cluster.identifier)),
             kms_key=cluster.kms_key,
+            archive=settings.archive_of(cluster.backup_folder),
+            archive_encrypt_to=settings.backup_encrypt_to,
+            archive_keep_days=settings.backup_keep_days,
             endpoint=settings.endpoint(cluster_of(cluster.identifier)),
             journal_retention_hours=cluster.journal_retention_hours,
             webhook_destinations_allowed=tuple(

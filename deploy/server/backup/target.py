@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+import time
 import uuid
 from collections.abc import Sequence
 from datetime import timedelta
@@ -30,6 +31,7 @@ RETRY_SECONDS = 30
 UPLOADS_MAX = 4
 """Maximum number of 5 MB upload parts held in memory at a time."""
 _UNFINISHED = ".unfinished-"
+_ABANDONED_SECONDS = 600.0
 
 
 class BackupError(BorealError):
@@ -89,13 +91,15 @@ class Target(Protocol):
         ...
 
 
-def open_target(address: str) -> Target:
+def open_target(address: str, *, is_archive: bool = False) -> Target:
     """Open the target at `address`, which is a directory or a URL such as s3://bucket/folder.
+
+    A confined process reaches its cluster's archive through the service, but not a target that an operator has named.
 
     Raises:
         BackupError: The address is invalid or requires a package that is not installed.
     """
-    if confinement.current and confinement.current.backup_token:
+    if confinement.current and (is_archive or confinement.current.backup_token):
         return BrokeredTarget(address, confinement.current.backup_token)
     if "://" not in address:
         return DirectoryTarget(Path(address))
@@ -118,7 +122,9 @@ class DirectoryTarget:
         try:
             self._path.mkdir(0o700, parents=True, exist_ok=True)
             for folder in reversed(Path(name).parents):
-                (self._path / folder).mkdir(0o700, exist_ok=True)
+                if not (self._path / folder).exists():
+                    (self._path / folder).mkdir(0o700, exist_ok=True)
+                    fsync_directory((self._path / folder).parent)
             try:
                 unfinished.touch(0o600)
                 shutil.copyfile(file, unfinished)
@@ -142,22 +148,39 @@ class DirectoryTarget:
     def items(self, folder: str) -> list[Item]:
         found = []
         try:
-            for path in (self._path / folder).rglob("*"):
+            for path in _files_below(self._path / folder):
                 if not path.name.startswith(_UNFINISHED) and path.is_file():
-                    found.append(Item(path.relative_to(self._path).as_posix(), path.stat().st_size))
+                    with contextlib.suppress(FileNotFoundError):  # a writer has just merged it
+                        found.append(Item(path.relative_to(self._path).as_posix(), path.stat().st_size))
         except OSError as error:
             raise BackupError(f"cannot read {self._path / folder}: {error}") from error
         return sorted(found)
 
     def remove(self, names: Sequence[str]) -> None:
-        for name in names:
-            path = self._path / name
+        """Delete objects, and what killed writers have left beside them, which may have erased rows."""
+        paths = [self._path / name for name in names]
+        for folder in {path.parent for path in paths}:
+            with contextlib.suppress(FileNotFoundError):  # an upload has just finished
+                for left in folder.glob(f"{_UNFINISHED}*"):
+                    if left.stat().st_mtime < time.time() - _ABANDONED_SECONDS:
+                        paths.insert(0, left)
+        for path in paths:
             try:
                 path.unlink(missing_ok=True)
             except OSError as error:
                 raise BackupError(f"cannot remove {path}: {error}") from error
             with contextlib.suppress(OSError):  # the directory is not empty yet
                 path.parent.rmdir()
+
+
+def _files_below(folder: Path) -> list[Path]:
+    """List a tree while others change it. An unreadable folder must not look empty, or its files would seem unused."""
+
+    def fail(error: OSError) -> None:
+        if not isinstance(error, FileNotFoundError | NotADirectoryError) and not error.filename.endswith("lost+found"):
+            raise error
+
+    return [Path(parent, name) for parent, _, names in os.walk(folder, onerror=fail) for name in names]
 
 
 class BucketTarget:
@@ -226,7 +249,7 @@ class BucketTarget:
 
 
 class BrokeredTarget:
-    """The target of a scheduled backup of an isolated cluster. Only `boreal serve` has the credentials."""
+    """A target of an isolated cluster: without a token, its archive. Only `boreal serve` has the credentials."""
 
     SECONDS_MAX = 3600.0
     NAMES_MAX = 100

@@ -42,6 +42,7 @@ from journal.system import resident_bytes
 from storage import waiting
 
 if TYPE_CHECKING:
+    from deploy.server.backup.archiver import Archiver
     from deploy.server.config import Config
     from deploy.server.data.disk_space import DiskSpace
     from deploy.server.data.retention import RetainedEvents, Retention
@@ -126,6 +127,10 @@ class Node(Protocol):
     @property
     def disk(self) -> DiskSpace:
         """Return the space on the file system of the data directory."""
+
+    @property
+    def archiver(self) -> Archiver | None:
+        """Return the archiver of a member that has an archive."""
 
     @property
     def retention(self) -> Retention | None:
@@ -501,6 +506,23 @@ METRICS: tuple[Metric, ...] = (
         "boreal_journal_event_bytes",
         "Total size of the events retained in the journal.",
         _kept(lambda kept: kept.byte_count),
+    ),
+    gauge(
+        "boreal_archive_lag_seconds",
+        "Age of the oldest commit that the archive is not known to have.",
+        lambda node: None if node.archiver is None else node.archiver.lag_seconds,
+    ),
+    gauge(
+        "boreal_archive_failing",
+        "1 if the latest attempt to update or read the archive has failed. `boreal status` shows the reason.",
+        lambda node: None if node.archiver is None else bool(node.archiver.state.error),
+    ),
+    gauge(
+        "boreal_history_ratio",
+        "Size of the journal or of the old row versions, compared with what the disk allows. Above 1, the oldest are "
+        "given up.",
+        lambda node: max(node.journal.versions.fill, node.retention.fill if node.retention is not None else 0),
+        combine=max,
     ),
     gauge(
         "boreal_journal_held",

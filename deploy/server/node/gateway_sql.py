@@ -10,7 +10,7 @@ from pathlib import Path
 
 from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.client import Client, write_behind
-from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter
+from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter, with_archive
 from deploy.server.node.local_gateway_messages import SharedMemory
 from deploy.server.node.local_gateway_tables import one_range
 from deploy.server.node.sql_part import SqlPart
@@ -63,12 +63,14 @@ class GatewayClient(Client):
         self.lease = NodeLease(
             view, client, context.environment.clock, self.name, self.address, self.config.node.region
         )
+        if context.hosted_as:  # it has the lock of its predecessor, which went to sleep without a quorum or was killed
+            await self.revoke_leases(self.name.__eq__)
         await self.lease.acquire(partial(client.call, TRANSACTION_ID, 0))
         context.closing.push_async_callback(self._release)
         await self.log.start()
 
     async def _release(self) -> None:
-        if self.lifetime.running:
+        if self.lifetime.running and self.has_quorum_at_stop:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self.lease.release(), RELEASE_SECONDS_MAX)
 
@@ -83,6 +85,7 @@ class GatewaySql(SqlPart):
     def __init__(self, part: GatewayClient, limits: WireLimits, *, has_tls: bool) -> None:
         config, client, view, lease = part.config, part.client, part.view, part.lease
         self._part = part
+        part.remote.disk_room.pacing_bytes = lambda: client.status.pacing_bytes
         clock, roster = client.environment.clock, partial(gateways_in, view, config.node.region)
         distant = partial(gateways_outside, view, config.node.region)
         reads, local_gateway = RemoteReads(client), part.context.local_gateway
@@ -97,7 +100,7 @@ class GatewaySql(SqlPart):
             several_ids=lease.ids.several,
             node_id=lease.number,
             reads=reads,
-            stream=JournalTailer(part.log, view),
+            stream=JournalTailer(with_archive(part.log, view, config), view),
             region=Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us, distant),
             hurry=partial(client.barrier, lambda _: None),
             is_multi_region=client.is_multi_region,

@@ -31,15 +31,24 @@ class StoragePart(Client):
 
     async def _follow(self) -> None:
         config, context = self.config, self.context
+        reserve_bytes = context.disk.reserve_bytes if context.hosted_as else 0
         self.storage = StorageNode(
             self.endpoint,
             self.client,
             self.view,
             context.directory,
-            StorageNodeRecord(config.node.name, config.node.region, self.address.host, self.address.port),
-            StorageLimits(config.limits.cache_bytes, config.ranges.range_bytes_max, context.retention_us),
+            StorageNodeRecord(
+                config.node.name, config.node.region, self.address.host, self.address.port, zone=config.node.zone
+            ),
+            StorageLimits(
+                config.limits.cache_bytes, config.ranges.range_bytes_max, context.retention_us, reserve_bytes
+            ),
             self.needed_us,
         )
+        if config.archive.archive and not config.archive.archive_encrypt_to:
+            from deploy.server.node.archive_reader import ArchiveReader  # other nodes start sooner without it
+
+            self.storage.archive = ArchiveReader(config)
         context.closing.push_async_callback(self.storage.stop)
         self.oldest_snapshot = self.storage.oldest_snapshot
         self.reads = ReadServer(self.endpoint, self.storage)
@@ -69,7 +78,9 @@ class StoragePart(Client):
         return f"{count} of its replicas to catch up" if count else ""
 
     def run(self) -> None:
-        """Do nothing more, because the storage node runs its own background work."""
+        """Start limiting old row versions. The storage node runs its other background work itself."""
+        self.storage.forced_us = lambda: self.versions.forced_us
+        self.limit_versions(lambda: self.storage.views, self.client.now_us)
 
     @property
     def range_views(self) -> Sequence[StorageView]:

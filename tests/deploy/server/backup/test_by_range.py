@@ -23,9 +23,11 @@ from deploy.server.backup import create, prune, range_copies, verify_cluster
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.journal_reader import JournalReader
 from deploy.server.backup.listing import RANGES, Base, begun_ns
+from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.parts import read_parts
 from deploy.server.backup.planning import RestorePoint
 from deploy.server.backup.prune import expire, read_backup, spans, verify
+from deploy.server.backup.rebuild import rebuild_view
 from deploy.server.backup.restore import restore
 from deploy.server.backup.segments import next_segment
 from deploy.server.backup.target import BackupError, Unreachable
@@ -33,7 +35,7 @@ from deploy.server.data.verify import verify_directory, verify_storage_node
 from journal.configuration import Peer
 from journal.errors import CorruptData
 from storage.catalog.objects import Table
-from storage.comparison import apply_all, contents, differing_versions
+from storage.comparison import apply_all, compare, contents, differing_versions
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import END_KEY, FIRST_KEY, RangeMap
@@ -216,11 +218,26 @@ def test_parts_are_abandoned_only_when_no_new_one_is_written(
 
 def test_a_damaged_part_is_named(history: History, pruned: Path, tmp_path: Path) -> None:
     part = read_parts(opened(pruned), history.base)[2]
-    file = next((pruned / part.base.folder).glob("*.sst"))
+    files = read_manifest(opened(pruned), part.base.manifest)
+    file = pruned / next(each.object_name for each in files if each.name.endswith(".sst"))
     file.write_bytes(file.read_bytes()[:-1])
     for attempt in (lambda: verify(opened(pruned), silent), lambda: restored(pruned, tmp_path / "data")):
-        with pytest.raises(CorruptData, match=f"{part.base.folder}/{file.name} is damaged"):
+        with pytest.raises(CorruptData, match=f"files/{file.name} is damaged"):
             attempt()
+
+
+def test_a_lost_part_is_noticed_and_an_interrupted_base_snapshot_resumes(
+    history: History, pruned: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target, last = opened(pruned), history.positions[-1]
+    target.remove([read_parts(target, history.base)[2].base.manifest])
+    cluster = Cluster(history.data, history.ranges, last, [last, last], tmp_path)
+    cluster.install(monkeypatch)
+    with pytest.raises(IndexError):  # at the third copy
+        BackupWriter(target, history.data).take_due_base()
+    cluster.positions += [last, last]
+    BackupWriter(target, history.data).take_due_base()
+    assert restored(pruned, tmp_path / "data").position == last
 
 
 def restore_node(backup: Path, path: Path, role: str, point: RestorePoint, names: tuple[str, ...]) -> None:
@@ -311,3 +328,22 @@ def test_a_flipped_row_is_named(
     if target is None:
         assert report.integrity is not None
         assert (report.integrity.row_count, report.integrity.violations) == (50 + 1 + 10, [])
+
+
+@pytest.mark.parametrize("case", ["merged", "system", "all", "lost files"])
+def test_a_view_is_rebuilt_from_manifests(history: History, tmp_path: Path, case: str) -> None:
+    merged = Bounds(history.ranges[1].low, keys.prefix(1 << 20, 0))
+    bounds = {"system": SYSTEM_KEYS, "all": ALL_KEYS}.get(case, merged)
+    target = opened(shutil.copytree(history.backup, tmp_path / "backup"))
+    if case == "lost files":
+        shutil.rmtree(tmp_path / "backup" / "files")
+    else:
+        target.remove([read_backup(target).segments[0].name])  # a replay from position 1 is then impossible
+    position = rebuild_view(target, bounds, tmp_path / "built").position
+    assert position >= history.positions[-1]
+    replay(history.data, tmp_path / "replayed", bounds, position)
+    with (
+        closing(StorageView(tmp_path / "built", bounds=bounds)) as built,
+        closing(StorageView(tmp_path / "replayed", bounds=bounds)) as replayed,
+    ):
+        assert (built.bounds, compare(built, replayed)) == (bounds, [])
