@@ -134,7 +134,7 @@ class Site:
         self.fleet.sleep()  # the archive then has a base snapshot by range
         names = [
             name
-            for (name,) in self.run("SELECT node FROM sys.ranges WHERE range = (SELECT min(range) FROM sys.ranges)")
+            for (name,) in self.run("SELECT node FROM sys.ranges WHERE range_name = (SELECT min(range_name) FROM sys.ranges)")
         ]
         nodes = {node.host: node for node in self.placement.extras if node.name in names}
         hosts = [each for each in self.fleet.services if self.fleet.name(each) in nodes]
