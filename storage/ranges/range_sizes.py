@@ -26,6 +26,16 @@ def size_bytes(view: StorageView) -> int:
     return sum(view.sizes.version_bytes().values()) + sum(size for _, size in _archive_files(view))
 
 
+def history_bytes(view: StorageView) -> int:
+    """Estimate the disk space of a view's old row versions and dropped tables and indexes. Reads no rows."""
+    sizes, dropped = view.sizes.version_bytes(), view.garbage.dropped_prefixes()
+    file_bytes, all_bytes = view.files.rocksdb_property("rocksdb.live-sst-files-size"), sum(sizes.values())
+    # Compression hides old versions from the first figure, and files with other keys hide them from the second.
+    old_bytes = max(file_bytes - all_bytes, sum(size for _, size in _archive_files(view)))
+    dropped_bytes = sum(size for prefix, size in sizes.items() if prefix in dropped or prefix[:4] in dropped)
+    return old_bytes + (file_bytes - old_bytes) * dropped_bytes // max(all_bytes, 1)
+
+
 def live_prefixes(catalogs: Catalogs) -> set[bytes]:
     """Return the key prefixes of all tables and indexes that have not been dropped."""
     tables = [(each, table) for each in catalogs.by_database.values() for table in each.all_of(Table)]
@@ -42,16 +52,6 @@ def dividing_keys(view: StorageView, bounds: Bounds, part_bytes: int) -> list[by
             found[key], below = True, 0.0
         below += size * expansion
     return [*found]
-
-
-def history_bytes(view: StorageView) -> int:
-    """Estimate the disk space of a view's old row versions and dropped tables and indexes. Reads no rows."""
-    sizes, dropped = view.sizes.version_bytes(), view.garbage.dropped_prefixes()
-    file_bytes, all_bytes = view.files.rocksdb_property("rocksdb.live-sst-files-size"), sum(sizes.values())
-    # Compression hides old versions from the first figure, and files with other keys hide them from the second.
-    old_bytes = max(file_bytes - all_bytes, sum(size for _, size in _archive_files(view)))
-    dropped_bytes = sum(size for prefix, size in sizes.items() if prefix in dropped or prefix[:4] in dropped)
-    return old_bytes + (file_bytes - old_bytes) * dropped_bytes // max(all_bytes, 1)
 
 
 def _archive_files(view: StorageView) -> list[tuple[bytes, int]]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+import time
 import uuid
 from collections.abc import Sequence
 from datetime import timedelta
@@ -30,6 +31,7 @@ RETRY_SECONDS = 30
 UPLOADS_MAX = 4
 """Maximum number of 5 MB upload parts held in memory at a time."""
 _UNFINISHED = ".unfinished-"
+_ABANDONED_SECONDS = 600.0
 
 
 class BackupError(BorealError):
@@ -89,13 +91,15 @@ class Target(Protocol):
         ...
 
 
-def open_target(address: str) -> Target:
+def open_target(address: str, *, is_archive: bool = False) -> Target:
     """Open the target at `address`, which is a directory or a URL such as s3://bucket/folder.
+
+    A confined process reaches its cluster's archive through the service, but not a target that an operator has named.
 
     Raises:
         BackupError: The address is invalid or requires a package that is not installed.
     """
-    if confinement.current and confinement.current.backup_token:
+    if confinement.current and (is_archive or confinement.current.backup_token):
         return BrokeredTarget(address, confinement.current.backup_token)
     if "://" not in address:
         return DirectoryTarget(Path(address))
@@ -153,8 +157,14 @@ class DirectoryTarget:
         return sorted(found)
 
     def remove(self, names: Sequence[str]) -> None:
-        for name in names:
-            path = self._path / name
+        """Delete objects, and what killed writers have left beside them, which may have erased rows."""
+        paths = [self._path / name for name in names]
+        for folder in {path.parent for path in paths}:
+            with contextlib.suppress(FileNotFoundError):  # an upload has just finished
+                for left in folder.glob(f"{_UNFINISHED}*"):
+                    if left.stat().st_mtime < time.time() - _ABANDONED_SECONDS:
+                        paths.insert(0, left)
+        for path in paths:
             try:
                 path.unlink(missing_ok=True)
             except OSError as error:
