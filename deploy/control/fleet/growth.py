@@ -128,7 +128,7 @@ class Growth:
         if placement.layout == "ranged":
             up = [node for node in placement.extras if node.slot.role == "storage" and self._links.is_up(node.host)]
             is_complete = all(load.storage.get(node.name, StorageState()).is_complete for node in up)
-            is_complete &= load.is_archived or not self._settings.backup_target
+            is_complete &= not load.awaits_base
             return all(0 < count <= GATEWAYS_MIN for count in counts) and (is_complete or not load.is_current)
         if any(counts) or not (placement.extras and load.is_current):
             return not any(counts)

@@ -27,7 +27,8 @@ def progress(state: State, links: Links, store: ClusterStore) -> Changes:
         if placement.journal != record.membership.journal:
             continue
         if placement.layout == "full":
-            if (new := with_storage(placement, record.ranges, Capacity.of(state, links))) is not None:
+            copy_count = 1 if cluster.is_returning else REPLICAS  # the size may be overstated, and it has fitted before
+            if (new := with_storage(placement, record.ranges, Capacity.of(state, links), copy_count)) is not None:
                 changes["placement", placement.key] = new
                 continue
             failure = Failure("INTERNAL_ERROR", "the hosts have too little disk space for the copy")
@@ -38,7 +39,7 @@ def progress(state: State, links: Links, store: ClusterStore) -> Changes:
     return changes
 
 
-def with_storage(placement: Placement, source: RangeSource, capacity: Capacity) -> Placement | None:
+def with_storage(placement: Placement, source: RangeSource, capacity: Capacity, copy_count: int) -> Placement | None:
     """Add the storage nodes on which equal shares have the most room. Return None if that is too little."""
     slot = placement.slots_of("storage")[0]
     rooms = {
@@ -46,7 +47,7 @@ def with_storage(placement: Placement, source: RangeSource, capacity: Capacity) 
     }
     hosts = sorted(rooms, key=rooms.__getitem__, reverse=True)[: source.count]
     room_bytes, count = max(((count * rooms[name], count) for count, name in enumerate(hosts, 1)), default=(0, 0))
-    if room_bytes <= source.size_bytes or sum(rooms.values()) < REPLICAS * source.size_bytes:
+    if room_bytes <= source.size_bytes or sum(rooms.values()) < copy_count * source.size_bytes:
         return None
     numbered = enumerate(hosts[:count], placement.last_extra + 1)
     return replace(

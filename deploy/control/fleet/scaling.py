@@ -142,7 +142,8 @@ class Scaler:
         """Finish the joining or leaving of a node that has no only copy, and give it up with its host."""
         load, is_gateway = self._fleet.load_of(node), node.slot.role == "gateway"
         is_up, is_unwanted = self._fleet.capacity.is_up(node.host), node.host in self._fleet.capacity.unwanted
-        if is_unwanted and not is_up:
+        is_in_the_way = is_up and not is_gateway and not self._fleet.capacity.has_room(node.host, 1)
+        if (is_unwanted and not is_up) or is_in_the_way:
             self._change(node, None)
         elif node.state == "leaving" and is_gateway:
             is_overdue = self._has_lasted(("drained", node), self._settings.shrink_seconds, holds=is_unwanted)
@@ -220,6 +221,7 @@ class Scaler:
         """Add a storage node outside these zones, unless its host is busy. Return whether there is a host for one."""
         fleet, taken = self._fleet, {node.host for node in self._nodes("storage")}
         hosts = [name for name in self._hosts(fleet.capacity.open) if name not in taken]
+        hosts = [name for name in hosts if not fleet.capacity.is_filling(name)]
         hosts = [name for name in hosts if fleet.capacity.hosts[name].zone not in outside]
         self._add("storage", [name for name in hosts if fleet.build_counts.get(name, 0) < BUILDS_MAX])
         return bool(hosts)

@@ -169,8 +169,8 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         storage: The storage nodes in the range map, by name.
         voters: The names of the voting members, according to its log.
         is_current: A quorum has just confirmed that it has every commit. Its disk may be full.
-        is_archived: Every key can be restored from the archive. Unless it `has_tables`, that is by range, and no base
-            snapshot is in progress.
+        is_archived: Every key can be restored from the archive.
+        awaits_base: Its archive has no base snapshot by range, or is getting one.
     """
 
     busy: float = 0.0
@@ -184,6 +184,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     is_current: bool = False
     has_tables: bool = True
     is_archived: bool = False
+    awaits_base: bool = False
 
 
 class Status(msgspec.Struct, frozen=True):

@@ -147,7 +147,7 @@ class RangeSource(msgspec.Struct, frozen=True):
     """The backup from which storage nodes restore the tables of a copy (`deploy.server.backup.shares`).
 
     Attributes:
-        size_bytes: The size of its base snapshot.
+        size_bytes: The size of its base snapshot and the later events, which may be twice that of the tables.
         count: The number of shares. Until the fleet has chosen that, it is the number of ranges.
     """
 

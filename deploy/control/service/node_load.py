@@ -53,8 +53,10 @@ class LoadMeter:
             load.storage = storage_states(journal.placer.overview())
             load.voters = node.replica.consensus.voters
             load.is_current, load.has_tables = node.has_joined, node.config.node.has_all_tables
-            if node.archiver is not None and (state := node.archiver.state).position and not state.error:
-                load.is_archived = load.has_tables or (not state.progress and any(it.is_by_range for it in state.bases))
+            if node.archiver is not None:
+                state = node.archiver.state
+                load.is_archived = state.position > 0 and not state.error
+                load.awaits_base = bool(state.progress) or not any(base.is_by_range for base in state.bases)
         return load
 
 

@@ -162,12 +162,12 @@ class Member(JournalPart):
         self.placer = Placer(
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
         )
-        replica.space.measure_storage = self.placer.room_bytes
         self.reads = ReplicaReads(replica.reads)
         if config.node.has_all_tables:
             lender = RangeLender(endpoint, self.lifetime, context.directory / LOANS_NAME, lambda bounds: view)
             context.closing.push_async_callback(lender.close)
         else:
+            replica.space.measure_storage = self.placer.room_bytes
             slots = member_slots(view, replica, config.node.node_id)
             self.slot_retention = SlotRetention(
                 slots, replica.events, bytes_max=config.retention.slot_bytes_max, retention_us=context.retention_us

@@ -18,6 +18,7 @@ import pytest
 from journal.errors import NodeFatal
 from journal.event import Proposal, WriteKind
 from journal.remote.client import JournalClient
+from storage.encoding.bounds import ALL_KEYS
 from storage.ranges import placer
 from storage.ranges.placement import PlacementLimits
 from storage.ranges.range_map import NODE_PREFIX, RangeMap, StorageNodeRecord
@@ -43,8 +44,8 @@ def _fast_placer(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def placing(storage: Storage, replicas_count: int) -> AsyncIterator[None]:
-    replica, limits = storage.replica, PlacementLimits(range_replicas=replicas_count, replica_lost_seconds=0.5)
+async def placing(storage: Storage, replicas_count: int, range_bytes_max: int = 1 << 30) -> AsyncIterator[None]:
+    replica, limits = storage.replica, PlacementLimits(range_bytes_max, replicas_count, replica_lost_seconds=0.5)
     endpoint, ids = storage.cluster.endpoints[0], replica.transaction_ids
     task = asyncio.ensure_future(
         placer.Placer(endpoint, storage.view, replica.propose, ids.next, lambda: True, limits).run()
@@ -69,6 +70,25 @@ async def check_served(storage: Storage, *names: str) -> None:
         await storage.until(lambda view=view: view.is_closed or view.snapshot >= newest)  # type: ignore[misc]
         if not view.is_closed:
             storage.workload.check(view, [newest])
+
+
+def test_the_first_map_divides_the_tables_of_a_large_member(tmp_path: Path) -> None:
+    async def work(storage: Storage) -> None:
+        await storage.commit(150)
+        database = storage.view.written_database()
+        database.set_options({"target_file_size_base": "1", "target_file_size_multiplier": "1"})
+        storage.view.flush()
+        await storage.view.files.compact()
+        storage.remove_events()
+        await storage.start("a")
+        async with placing(storage, 1, range_bytes_max=8 << 10):  # the node's own limit is too high for any split
+            await storage.until(
+                lambda: (ranges := storage.nodes["a"].range_map.ranges) and all(it.is_served for it in ranges)
+            )
+            await check_served(storage, "a")
+            assert len(storage.nodes["a"].range_map.ranges) > 1
+
+    with_storage(tmp_path, work, member_keys=ALL_KEYS)
 
 
 def test_a_node_that_was_given_up_keeps_the_last_copy_and_serves_it_again(tmp_path: Path) -> None:

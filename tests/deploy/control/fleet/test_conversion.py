@@ -15,9 +15,11 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.conversion import full_bytes_max, next_placement
 from deploy.control.fleet.placement import Capacity, Disk, plan, to_evict
+from deploy.control.fleet.ranged_copies import with_storage
 from deploy.control.fleet.scaling import Conditions, Scaler, sessions_to_shed
 from deploy.control.fleet.state import Node, Placement, Slot
 from deploy.control.service.channel import NodeLoad, Shed, StorageState
+from deploy.control.service.clusters import RangeSource
 from deploy.control.service.node_load import storage_states
 from deploy.control.service.settings import ServiceSettings
 from storage.ranges.reports import NodeOverview, Overview, RangeOverview, ReplicaOverview
@@ -136,6 +138,23 @@ def test_a_filling_host_adds_a_storage_node_and_the_last_gateways_wait_for_succe
     assert scaled(CONVERTING, REPORT, capacity()) == CONVERTING
     for fleet, slot in ((capacity(ea2=Disk(100, 1000)), STORAGE), (capacity("ea1 eb1"), GATEWAY)):
         assert scaled(CONVERTING, REPORT, fleet).extras == (*CONVERTING.extras, Node(1011, "ec1", slot, "joining"))
+
+
+def test_a_full_disk_ends_a_storage_node_only_while_the_members_have_all_rows() -> None:
+    for layout in ("full", "converting", "ranged"):
+        new = scaled(replace(CONVERTING, layout=layout), REPORT, capacity(ea2=Disk(0, 1000)))
+        assert (STORES[0] in new.extras) == (layout != "full")
+
+
+def test_each_share_of_a_copy_has_one_host_with_room_in_its_own_region() -> None:
+    founded, fleet = Placement("c", (FULL,) * 3, MEMBERS[:1]), capacity(ea2=Disk(10, 1000))
+    for size_bytes, copy_count in ((2000, 1), (1100, 2)):
+        assert with_storage(founded, RangeSource(1, size_bytes, 50), fleet, copy_count) is None
+    new = with_storage(founded, RangeSource(1, 1000, 50), fleet, 2)
+    assert new is not None
+    assert (new.layout, new.nodes[0].has_tables, new.source) == ("ranged", False, RangeSource(1, 1000, 4))
+    assert {node.host for node in new.extras} == {"ea1", "eb1", "eb2", "ec1"}
+    assert {node.number % 4 for node in new.extras} == {0, 1, 2, 3}
 
 
 def test_members_need_room_and_the_largest_that_can_move_leaves_a_filling_host() -> None:
