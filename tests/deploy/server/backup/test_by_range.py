@@ -19,13 +19,13 @@ import pytest
 
 from deploy.server import config
 from deploy.server.admin.api import ControlFile, RangeLocation, RangeLocations, fetch_position
-from deploy.server.backup import create, prune, range_copies, verify_cluster
+from deploy.server.backup import create, prune, range_copies, shares, verify_cluster
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.journal_reader import JournalReader
 from deploy.server.backup.listing import RANGES, Base, begun_ns
 from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.parts import read_parts
-from deploy.server.backup.planning import RestorePoint
+from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.prune import expire, read_backup, spans, verify
 from deploy.server.backup.rebuild import rebuild_view
 from deploy.server.backup.restore import restore
@@ -194,6 +194,29 @@ def test_merged_ranges_equal_a_replay(history: History, pruned: Path, tmp_path: 
         while view.collect(view.snapshot + 1):
             pass
         assert list(contents(view)) == list(contents(wanted)), "some garbage is not in the queue"
+
+
+def test_shares_with_other_bounds_than_the_parts_equal_a_replay(
+    history: History, pruned: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edges = [FIRST_KEY, history.ranges[2].low, keys.successor(history.ranges[3].low[:4]), END_KEY]
+    ranges = [Bounds(*pair) for pair in pairwise(edges)]
+    monkeypatch.setattr(shares, "_ranges", lambda _: ranges)  # a single node has no map
+    target, point = opened(pruned), RestorePoint(position=history.positions[-2])
+    planned = plan(read_backup(target), point, is_recent=True, is_witness=False)
+    member, *nodes = [config.Config.of(data_directory=str(tmp_path / name)) for name in ("member", "s0", "s1")]
+    assert shares.restore_member(target, member, planned, point) == (point.position, 3)
+    assert verify_directory(tmp_path / "member").ok
+    for number, node in enumerate(nodes):
+        shares.restore_share(target, node, point.position, number, 2)
+    for number, bounds in enumerate(ranges):
+        replay(history.data, replayed := tmp_path / f"replay-{number}", bounds, point.position, collects=True)
+        with (
+            closing(StorageView(tmp_path / f"s{number % 2}/ranges/{number // 2}", bounds=bounds)) as view,
+            closing(StorageView(replayed, bounds=bounds)) as wanted,
+        ):
+            assert (view.bounds, view.frontier) == (bounds, wanted.frontier)
+            assert not differing_versions(view, wanted)
 
 
 def test_an_incomplete_base_snapshot_replaces_nothing(history: History, tmp_path: Path) -> None:
