@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from deploy.server.config import Config
     from deploy.server.data.disk_space import DiskSpace
     from deploy.server.data.retention import RetainedEvents, Retention
+    from deploy.server.data.version_limit import VersionLimit
     from deploy.server.monitoring.loop_lag import LoopLagMonitor
     from deploy.server.monitoring.samples import Samples
     from frontend.services.node_state import Services
@@ -69,6 +70,10 @@ class JournalPart(Protocol):
     @property
     def lag_seconds(self) -> float | None:
         """Return how far a client of the members is behind them, or None on a member."""
+
+    @property
+    def versions(self) -> VersionLimit:
+        """Return the disk's limit on old row versions."""
 
     @property
     def range_views(self) -> Sequence[StorageView] | None:

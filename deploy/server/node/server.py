@@ -552,7 +552,7 @@ class Node:
         """Return the status of this node, without the ranges."""
 
         config, node, services = self.config, self.config.node, self.services
-        backup, views = read_record(self._context.directory), self.journal.range_views or [self.view]
+        backup, views = read_record(self._context.directory), self.journal.range_views or [*filter(None, [self.view])]
         status = NodeStatus(
             ready=self.is_ready,
             draining=self._draining,
@@ -571,7 +571,7 @@ class Node:
             resident_bytes=resident_bytes(),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
             kms_key=kms_key_in_use(config),
-            versions_begin_at=utc_text(max([view.horizon for view in views if view is not None], default=0)),
+            versions_begin_at=utc_text(max([view.horizon for view in views], default=0)),
             versions_percent=round(100 * self.journal.versions.fill),
         )
         disk = self.disk
