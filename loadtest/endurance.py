@@ -157,6 +157,7 @@ class Load:
 
 def run(minutes: float, memory_mib: int, samples: Path) -> None:
     """Start a node and a backup, run the load, and append one line of JSON to `samples` every minute."""
+    samples.parent.mkdir(parents=True, exist_ok=True)
     settings = {"MEMORY_BYTES": memory_mib << 20, "RETENTION_HOURS": 0.25, "JOURNAL_RETENTION_HOURS": 0.33}
     environment = {f"BOREAL_{name}": str(value) for name, value in settings.items()}
     with tempfile.TemporaryDirectory(prefix="boreal-endurance-") as directory:
