@@ -36,7 +36,7 @@ from storage.optimizations import ENABLED
 from storage.store import Scan
 
 SEPARATE_BYTES_MIN = 16 << 10
-"""A new value of this size is stored separately at once. A smaller one stays in its row until a patch refers to it.
+"""A new value of this size is separated on arrival. A smaller one stays in its row until a patch refers to it.
 
 The second lookup costs a scan about 10 µs for each row, which would double its time with values of 8 kB.
 """
