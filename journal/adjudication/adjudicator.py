@@ -41,7 +41,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate, chain, compress
+from itertools import accumulate, chain
 from typing import NamedTuple, Protocol, TypeVar
 
 from journal.adjudication.conflict_keys import (
@@ -305,37 +305,29 @@ class Adjudicator:
         conflict = self._schema_conflict(txid, dependencies.items(), snapshot)
         if conflict is not None:
             return conflict
-        count = len(writes) + len(locks)
-        if count > self.bulk_keys_max and (keys := self._keys_since(snapshot, count)) is not None:
-            # Reading all writes back from their spill files would pause the node for seconds.
-            writes, locks = _only(writes, keys), _only(locks, keys)
         rare = snapshot < self._rare_ts
-        if rare or len(writes) + len(locks) <= FEW_KEYS or not self._is_untouched(writes, locks, snapshot):
-            # The check uses only keys and kinds.
-            touches = [(key, b"", kind) for key, (_, kind) in writes.items()]
-            conflict = self._conflict_by_key(touches, locks.items(), snapshot, rare)
+        if not rare and len(writes) + len(locks) > FEW_KEYS:
+            writes, locks = self._touched_among(writes, snapshot), self._touched_among(locks, snapshot)
+        # The check uses only keys and kinds.
+        touches = [(key, b"", kind) for key, (_, kind) in writes.items()]
+        conflict = self._conflict_by_key(touches, locks.items(), snapshot, rare)
         return self._conflict_by_read((), ranges, snapshot) if conflict is None and ranges else conflict
 
-    def _is_untouched(self, writes: Mapping[bytes, object], locks: Mapping[bytes, object], snapshot: int) -> bool:
-        """Check whether no transaction has written or locked any of these keys since `snapshot`.
+    def _touched_among(self, items: Mapping[bytes, Value], snapshot: int) -> Mapping[bytes, Value]:
+        """Return the items whose keys have been accessed since `snapshot`, or all if checking those is faster.
 
-        Also return False when looking up the keys individually would be faster than this scan.
+        Reading all writes of a large transaction back from its spill files would pause the node for seconds.
         """
-        left = len(writes) + len(locks)
+        found: dict[bytes, Value] = {}
+        left = len(items)
         for touched in self._recent.newest_first(snapshot):
             left -= len(touched.keys)
-            if left < 0 or not (writes.keys().isdisjoint(touched.keys) and locks.keys().isdisjoint(touched.keys)):
-                return False
-        return True
-
-    def _keys_since(self, snapshot: int, count_max: int) -> Collection[bytes] | None:
-        """Return the checked keys of the events after `snapshot`, or None if they are too many or not all known."""
-        found: dict[bytes, None] = {}
-        for touched in self._recent.newest_first(snapshot):
-            found.update(dict.fromkeys(compress(touched.keys, map(STRENGTH.__getitem__, touched.kinds))))
-            if len(found) > count_max:
-                return None
-        return None if RELATION_BYTES in map(len, found) else found
+            if left < 0:
+                return items
+            if not items.keys().isdisjoint(touched.keys):
+                found.update({key: items[key] for key in touched.keys if key in items})
+        # A small transaction keeps its order, so that it is told of the same key as at COMMIT.
+        return items if found and len(items) <= self.bulk_keys_max else found
 
     def _knows_all_since(self, snapshot: int) -> bool:
         return snapshot >= self.known_since and snapshot >= self._catalog_since
@@ -759,10 +751,6 @@ class Adjudicator:
         self._recent.put_before(older._recent)
         self._rare_ts = max(self._rare_ts, older._rare_ts)
         self.known_since = after
-
-
-def _only(items: Mapping[bytes, Value], keys: Iterable[bytes]) -> dict[bytes, Value]:
-    return {key: items[key] for key in keys if key in items}
 
 
 def _newest_excluding(last: LastAccesses, key: bytes, strength: int) -> int:
