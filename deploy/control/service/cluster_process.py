@@ -366,6 +366,8 @@ class _ClusterProcess:
     async def _end_demand(self) -> None:
         node = self._node
         if node.sql is not None:
+            if node.member is None:  # it can measure the databases only while the storage nodes run
+                await node.sql.usage_saver.save()
             await node.sql.commit_local_state()
         if self._has_peers:
             is_replicated = await wait_for_members(node.journal)

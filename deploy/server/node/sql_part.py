@@ -486,7 +486,8 @@ class SqlPart(ABC):
     async def save_statistics(self) -> None:
         """Save the usage and the statistics, after `drain`."""
         services = self.services
-        await self.usage_saver.save()
+        if self.config.node.is_member or self._journal.has_quorum_at_stop:  # or the storage nodes are asleep too
+            await self.usage_saver.save()
         services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
         save_counters(services, self.context.directory)
 
