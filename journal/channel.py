@@ -282,10 +282,17 @@ class Endpoint:
         """Register the handler for one kind of message. It must not block. If it raises, the channel is closed."""
         self.handlers[kind.name] = kind.decode_body, handler
 
-    async def connect(self, peer: Peer, purpose: str = CHANNEL) -> Channel:
-        """Open a channel. Raises OSError if the node is unreachable, refuses, or is not the named node."""
+    async def connect(self, peer: Peer, purpose: str = CHANNEL, *, is_standing: bool = False) -> Channel:
+        """Open a channel like `dial`. Raises OSError if the node is unreachable, refuses, or is not the named node."""
         reader, writer = await dial(
-            self.environment, self.cluster, self.name, peer, purpose, self.client_tls, region=self.region
+            self.environment,
+            self.cluster,
+            self.name,
+            peer,
+            purpose,
+            self.client_tls,
+            region=self.region,
+            is_standing=is_standing,
         )
         try:
             async with asyncio.timeout(SILENT_SECONDS):

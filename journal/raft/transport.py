@@ -224,9 +224,15 @@ async def dial(
     node_id: int | None = None,
     window_us: int = 0,
     history: Callable[[], History] | None = None,
+    is_standing: bool = False,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
-    async with asyncio.timeout(_HANDSHAKE_SECONDS_MAX if tls and purpose == "raft" else CONNECT_SECONDS_MAX):
+    """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError.
+
+    Args:
+        is_standing: The caller would only try again, so giving up a slow handshake would add to the peer's load.
+    """
+    is_standing |= purpose == "raft"
+    async with asyncio.timeout(_HANDSHAKE_SECONDS_MAX if tls and is_standing else CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
     hello.record_format, hello.node_id, hello.window_us = RECORD_FORMAT, node_id, window_us

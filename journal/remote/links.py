@@ -170,7 +170,7 @@ class Links:
     async def _keep_connected(self, link: Link) -> None:
         for attempt in count():
             try:
-                channel = await self._endpoint.connect(link.peer)
+                channel = await self._endpoint.connect(link.peer, is_standing=True)
             except OSError as error:
                 link.problem = str(error) or type(error).__name__
             else:
