@@ -8,7 +8,7 @@
     ranges/BEGUN/OLDEST-POSITION-TIME-COUNT         the list of those parts, at positions from OLDEST to POSITION
 
 These names end with a checksum (`EncryptingTarget.put_checked`). Objects of format 1 have no checksum, BYTES, COUNT or
-compression, and their files are beside each manifest. One backup may have both formats.
+compression, and their files are next to each manifest. One backup may have both formats.
 
 TIME is the commit timestamp of the last event. BEFORE and AFTER are the shortened hash chain values before the first
 event and after the last. A name thus determines a segment's contents, two objects with the same name are identical, and

@@ -28,7 +28,7 @@ CHUNK_BYTES = 1 << 20
 
 
 class BaseFile(msgspec.Struct, omit_defaults=True):
-    """A file of a storage view, and the object that stores it. In format 1, that is beside the manifest instead."""
+    """A file of a storage view, and the object that stores it. In format 1, that is next to the manifest instead."""
 
     name: str
     byte_count: int

@@ -157,7 +157,7 @@ class DirectoryTarget:
         return sorted(found)
 
     def remove(self, names: Sequence[str]) -> None:
-        """Delete objects, and what killed writers have left beside them, which may have erased rows."""
+        """Delete objects, and what killed writers have left next to them, which may have erased rows."""
         paths = [self._path / name for name in names]
         for folder in {path.parent for path in paths}:
             with contextlib.suppress(FileNotFoundError):  # an upload has just finished

@@ -238,7 +238,7 @@ def test_restore_needs_an_empty_directory_and_an_incomplete_one_does_not_start(
 
 
 def copy_as_format_1(source: EncryptingTarget, target: EncryptingTarget) -> None:
-    """Store a backup with uncompressed segments, and with each base snapshot's files beside its manifest."""
+    """Store a backup with uncompressed segments, and with each base snapshot's files next to its manifest."""
     listing, suffix = read_backup(source), target.suffix
     target.put(MARK, [json.dumps({"format": 1, "database": json.loads(source.read(MARK))["database"]}).encode()])
     for segment in listing.segments:
