@@ -38,11 +38,11 @@ from journal.raft.free_space import UNLIMITED
 logger = logging.getLogger(__name__)
 
 INTERVAL_SECONDS = 1.0
+MEASURE_SECONDS = 10.0
+"""How often the files of running nodes are measured if no quota depends on them."""
 TRIM_SECONDS = 60.0
 """How long a sleeping cluster is run so that it gives up history."""
 TRIM_BYTES_MIN = 32 << 20
-MEASURE_SECONDS = 10.0
-"""How often the files of running nodes are measured if no quota depends on them."""
 FILES_MAX = 200_000
 """How many files of one node are measured."""
 DISK_COPIES = 4

@@ -19,14 +19,15 @@ import pytest
 
 from deploy.server import config
 from deploy.server.admin.api import ControlFile, RangeLocation, RangeLocations, fetch_position
-from deploy.server.backup import create, prune, range_copies, verify_cluster
+from deploy.server.backup import create, prune, range_copies, shares, verify_cluster
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.journal_reader import JournalReader
 from deploy.server.backup.listing import RANGES, Base, begun_ns
 from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.parts import read_parts
-from deploy.server.backup.planning import RestorePoint
+from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.prune import expire, read_backup, spans, verify
+from deploy.server.backup.rebuild import rebuild_view
 from deploy.server.backup.restore import restore
 from deploy.server.backup.segments import next_segment
 from deploy.server.backup.target import BackupError, Unreachable
@@ -34,7 +35,7 @@ from deploy.server.data.verify import verify_directory, verify_storage_node
 from journal.configuration import Peer
 from journal.errors import CorruptData
 from storage.catalog.objects import Table
-from storage.comparison import apply_all, contents, differing_versions
+from storage.comparison import apply_all, compare, contents, differing_versions
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import END_KEY, FIRST_KEY, RangeMap
@@ -195,6 +196,29 @@ def test_merged_ranges_equal_a_replay(history: History, pruned: Path, tmp_path: 
         assert list(contents(view)) == list(contents(wanted)), "some garbage is not in the queue"
 
 
+def test_shares_with_other_bounds_than_the_parts_equal_a_replay(
+    history: History, pruned: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    edges = [FIRST_KEY, history.ranges[2].low, keys.successor(history.ranges[3].low[:4]), END_KEY]
+    ranges = [Bounds(*pair) for pair in pairwise(edges)]
+    monkeypatch.setattr(shares, "_ranges", lambda _: ranges)  # a single node has no map
+    target, point = opened(pruned), RestorePoint(position=history.positions[-2])
+    planned = plan(read_backup(target), point, is_recent=True, is_witness=False)
+    member, *nodes = [config.Config.of(data_directory=str(tmp_path / name)) for name in ("member", "s0", "s1")]
+    assert shares.restore_member(target, member, planned, point) == (point.position, 3)
+    assert verify_directory(tmp_path / "member").ok
+    for number, node in enumerate(nodes):
+        shares.restore_share(target, node, point.position, number, 2)
+    for number, bounds in enumerate(ranges):
+        replay(history.data, replayed := tmp_path / f"replay-{number}", bounds, point.position, collects=True)
+        with (
+            closing(StorageView(tmp_path / f"s{number % 2}/ranges/{number // 2}", bounds=bounds)) as view,
+            closing(StorageView(replayed, bounds=bounds)) as wanted,
+        ):
+            assert (view.bounds, view.frontier) == (bounds, wanted.frontier)
+            assert not differing_versions(view, wanted)
+
+
 def test_an_incomplete_base_snapshot_replaces_nothing(history: History, tmp_path: Path) -> None:
     backup = shutil.copytree(history.backup, tmp_path / "backup")
     segments = read_backup(opened(backup)).segments
@@ -327,3 +351,22 @@ def test_a_flipped_row_is_named(
     if target is None:
         assert report.integrity is not None
         assert (report.integrity.row_count, report.integrity.violations) == (50 + 1 + 10, [])
+
+
+@pytest.mark.parametrize("case", ["merged", "system", "all", "lost files"])
+def test_a_view_is_rebuilt_from_manifests(history: History, tmp_path: Path, case: str) -> None:
+    merged = Bounds(history.ranges[1].low, keys.prefix(1 << 20, 0))
+    bounds = {"system": SYSTEM_KEYS, "all": ALL_KEYS}.get(case, merged)
+    target = opened(shutil.copytree(history.backup, tmp_path / "backup"))
+    if case == "lost files":
+        shutil.rmtree(tmp_path / "backup" / "files")
+    else:
+        target.remove([read_backup(target).segments[0].name])  # a replay from position 1 is then impossible
+    position = rebuild_view(target, bounds, tmp_path / "built").position
+    assert position >= history.positions[-1]
+    replay(history.data, tmp_path / "replayed", bounds, position)
+    with (
+        closing(StorageView(tmp_path / "built", bounds=bounds)) as built,
+        closing(StorageView(tmp_path / "replayed", bounds=bounds)) as replayed,
+    ):
+        assert (built.bounds, compare(built, replayed)) == (bounds, [])
