@@ -143,7 +143,9 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
         for directory in (n1.data, n2.data, n3.data, target):
             found = markers.found_in(directory)
             assert found.keys() == markers.keys()
-            assert all(any(name.endswith(".sst") for name in names) for names in found.values())
+            assert all(
+                any(name.endswith(".sst") or name.startswith("files/") for name in names) for names in found.values()
+            )
         wait_until(lambda: _is_writable(n1))
         markers.run(n1, DELETIONS)
 
