@@ -35,7 +35,7 @@ import itertools
 import shutil
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from operator import attrgetter, itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -605,7 +605,8 @@ class StorageView:
         for derivation in filter(None, [*self.derivations.values(), self._replayed]):
             derivation.close()
         try:
-            self.layers.close()
+            with closing(self.layers):
+                self.written_database()  # a buffered patch may refer to a row in a layer
             self.flush()
         finally:
             try:

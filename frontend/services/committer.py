@@ -80,7 +80,7 @@ class Committer:
             if buffer.bytes <= LARGE_TRANSACTION_BYTES:
                 self._propose_patched(transaction, build_proposal(transaction, provenance, metadata), callback)
                 return
-        patch = Patcher(transaction, self._view.store, self._view.snapshot).patch
+        patch = Patcher(transaction, self._view).patch
         chunks = map(patch, build_chunks(transaction, FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata))
         begun = None
         if buffer.write_only is not None:
@@ -97,7 +97,7 @@ class Committer:
                 raise error
             self._journal.propose(proposal, callback)
 
-        patch = Patcher(transaction, self._view.store, self._view.snapshot).patch
+        patch = Patcher(transaction, self._view).patch
         waiting.start(partial(patch, proposal.writes), propose)
 
 

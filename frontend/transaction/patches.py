@@ -7,31 +7,34 @@ commits only if no other has written those keys since, so they are the rows that
 from __future__ import annotations
 
 import logging
+from functools import cache
 from typing import TYPE_CHECKING
 
 from frontend.transaction.write_buffer import KEY_UPDATE, UPDATE
 from journal.event import Write
 from journal.proposals.large_transaction import Chunk
 from storage.encoding.change_log import RECORD_PREFIX, RowRecord, decode_record, encode_record
+from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.large_values import UNCHANGED_BYTES_MIN, is_row_key, make_patch, values_of
 from storage.optimizations import ENABLED
 from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
-    from storage.store import Store
+    from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
 
 
 class Patcher:
-    """Makes the patches of one transaction, from a store whose frontier has the commit timestamp `newest`."""
+    """Makes the patches of one transaction."""
 
-    def __init__(self, transaction: Transaction, store: Store, newest: int) -> None:
+    def __init__(self, transaction: Transaction, view: StorageView) -> None:
         self._written = transaction.writes
         self._snapshot = transaction.snapshot
-        self._store = store
-        self._is_active = ENABLED.large_values and transaction.snapshot <= newest
+        self._store = view.store
+        self._is_active = ENABLED.large_values and transaction.snapshot <= view.snapshot
+        self._is_committed = cache(view.history.has_prefix) if transaction.catalog_changes else None
 
     def patch(self, writes: Chunk) -> Chunk:
         """Replace rows with patches in place, also in the change log, and return `writes`. The call may wait."""
@@ -62,6 +65,8 @@ class Patcher:
             key, row = record.key, record.new
         elif kind not in (UPDATE, KEY_UPDATE):
             return None
+        if self._is_committed is not None and not self._is_committed(key[:PREFIX_LENGTH]):
+            return None  # A read in new storage would find the uncommitted rows of a direct load, such as this one.
         return key if is_row_key(key) and max(map(len, values_of(row)), default=0) >= UNCHANGED_BYTES_MIN else None
 
 

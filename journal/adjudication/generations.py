@@ -30,8 +30,11 @@ GENERATION_KEYS = 32_000
 FEW_KEYS = 64
 """Larger key sets are processed in bulk, which has a higher setup cost but takes a quarter of the time per key."""
 
-_HASHES_PER_KEY = 8
-"""How many hashes count as one key toward the limits on memory."""
+_HASHES_PER_KEY = 12
+"""How many hashes count as one key toward the limits on memory.
+
+Those of the largest event must fit the smallest node, or every transaction that overlaps it would reload that event.
+"""
 
 NEVER = 1 << 64
 """A value greater than every timestamp."""

@@ -227,8 +227,8 @@ class Proposer:
 
     def _lacks_fragments_of_old(self, header: Proposal) -> bool:
         """Check whether a transaction may become too old without a renewal, for which fragments are still to come."""
-        staged = self._machine.staging.get(header.txid)
-        is_old = self._machine.adjudicator.commit_ts - header.snapshot > self._settings.window_us // 2
+        staged, adjudicator = self._machine.staging.get(header.txid), self._machine.adjudicator
+        is_old = header.snapshot < max(adjudicator.commit_ts - self._settings.window_us // 2, adjudicator.floor)
         return is_old and self._lifetime.running and (staged.fragments_count if staged else 0) < header.fragments
 
     def abandon(self, txid: int) -> None:

@@ -94,12 +94,15 @@ class StagedLayer:
 class Scan:
     """A forward scan that returns batches. It sees the database as of its start, regardless of later writes.
 
+    Its first iterator is the fastest kind, but can neither seek nor cross deleted keys. The second must be as old,
+    because versions may be archived or collected during the scan.
+
     Args:
         first_live_keys: Hints for skipping leading tombstones, which the scan uses and updates.
     """
 
     __slots__ = (
-        "__weakref__", "_database", "_first_live_keys", "_high", "_items", "_last", "_low", "_reached", "_snapshot",
+        "__weakref__", "_first_live_keys", "_high", "_items", "_last", "_low", "_pinned", "_reached", "_snapshot",
         "_suffix", "done",
     )  # fmt: skip
 
@@ -107,7 +110,7 @@ class Scan:
         self, database: Any, low: bytes, high: bytes, snapshot: int, first_live_keys: FirstLiveKeys | None = None
     ) -> None:
         ITERATOR_OWNERS.add(self)
-        self._database = database
+        self._pinned: Any = PinnedDatabase(database, high or SENTINEL)  # None at the end
         self._first_live_keys = first_live_keys  # set to None once a row has been found
         self._snapshot = snapshot
         self._reached = low if first_live_keys is None else first_live_keys.start(low, snapshot)
@@ -130,7 +133,7 @@ class Scan:
         self.done = True
         for stored, value in self._items:
             if stored >= high:
-                self._items = _END
+                self._items, self._pinned = _END, None
                 break
             key = stored[:-8]
             if key == last or stored[-8:] < suffix:
@@ -139,7 +142,7 @@ class Scan:
                     # Too many unwanted versions: seek to the visible one, or past the key if it is already resolved.
                     # Returning the partial batch also bounds the time between the caller's yields.
                     stored = key + (AFTER_VERSIONS if key == last else suffix)
-                    self._items = self._database.items(from_key=stored, read_opt=LIMITED)
+                    self._items = self._pinned.items(stored)
                     self.done = False
                     break
                 continue
@@ -159,8 +162,7 @@ class Scan:
                     break
         else:
             if self._items is not _END:  # a run of deleted keys, or an error, which the next iterator reports
-                self._database = PinnedDatabase(self._database, high)
-                self._items, missing = self._database.items(stored), max(limit - len(found), 1)
+                self._items, missing = self._pinned.items(stored), max(limit - len(found), 1)
         self._last, self._reached = last, stored
         if self._first_live_keys is not None:
             if deleted or self._low in self._first_live_keys.starts:
@@ -433,16 +435,15 @@ class PinnedDatabase:
     It seeks with one iterator, because the iterators of rocksdict's snapshots show the newest state instead (0.3.29).
     """
 
-    __slots__ = ("__weakref__", "_high", "iter", "iterator", "path")
+    __slots__ = ("__weakref__", "_high", "iterator", "path")
 
     def __init__(self, database: Any, high: bytes) -> None:
         ITERATOR_OWNERS.add(self)
         self._high = high
         self.iterator = iterator_below(database, high)
-        self.iter = database.iter
         self.path = database.path
 
-    def items(self, from_key: bytes, read_opt: object = None) -> Iterator[tuple[bytes, bytes]]:
+    def items(self, from_key: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the stored pairs from `from_key` on, and then `high`. An earlier result must not be used any more."""
         iterator = self.iterator
         iterator.seek(from_key)

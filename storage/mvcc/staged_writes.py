@@ -131,6 +131,7 @@ class StagedWrites:
         store: The store that serves reads. This class keeps its list of published layers current.
         direct_loaders: Maps each directly loaded prefix to the id of the uncommitted transaction that is loading it.
         deleted: Counts what this object and the garbage collector delete.
+        moved_bytes: How much of the oldest layer has been moved, and so is stored twice.
     """
 
     def __init__(self, database: Any, options: Options, is_known: Callable[[bytes], bool]) -> None:
@@ -142,7 +143,7 @@ class StagedWrites:
         self.deleted = DeletedRanges()
         self._count = 0
         self._moving: Any = None  # an iterator over the steps of the oldest layer
-        self._moved = self._moved_bytes = 0
+        self._moved = self.moved_bytes = 0
         self._mover = SortedLoader(database, options, "move")
         self.store = VersionedStore(database)
 
@@ -381,7 +382,7 @@ class StagedWrites:
         layer = self.store.layers[-1]
         if self._moving is None:
             self._moving = self._steps_of(layer)
-            self._moved = self._moved_bytes = 0
+            self._moved = 0
         pairs = next(self._moving, None)
         if pairs is None:
             raise damage(self._database, layer.prefix)
@@ -414,9 +415,9 @@ class StagedWrites:
             layer.moved_to = stored[length:]
             return len(self.store.layers)
         batch.delete(PUBLISHED_PREFIX + _U64.pack(layer.commit_ts))
-        self.deleted.delete_prefix(batch, layer.prefix, self._moved_bytes)
+        self.deleted.delete_prefix(batch, layer.prefix, self.moved_bytes)
         write_batch(self._database, batch)
-        self._moving = None
+        self._moving, self.moved_bytes = None, 0
         layer.moved_to = SENTINEL
         self.store.layers = self.store.layers[:-1]
         if not self.store.layers:
@@ -428,7 +429,7 @@ class StagedWrites:
         """Yield the pairs of a layer for each step, with stubs for the rows whose large values it has just stored."""
         length, end = len(layer.prefix), layer.prefix + SENTINEL
         for pairs in steps.split(self._database.items(from_key=layer.prefix), ROWS_PER_STEP):
-            self._moved_bytes += sum(map(len, chain.from_iterable(pairs)))
+            self.moved_bytes += sum(map(len, chain.from_iterable(pairs)))
             if not needs_writer(pairs):
                 yield pairs
                 continue

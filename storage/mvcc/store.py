@@ -50,7 +50,6 @@ from storage.mvcc.scans import (
     ArchiveScan,
     LayerScan,
     MergedScan,
-    PinnedDatabase,
     ReverseScan,
     Scan,
     StagedLayer,
@@ -441,11 +440,9 @@ class VersionedStore:
         database = self.database
         kind = ReverseScan if reverse else Scan
         if snapshot < self.archived_us:
-            # More versions may be archived during the scan.
-            end = ARCHIVE_PREFIX + (high or SENTINEL)
-            archived = kind(PinnedDatabase(database, end), ARCHIVE_PREFIX + low, end, snapshot)
+            archived = kind(database, ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot)
             # If both have a visible version of a key, the one in the main range is newer.
-            current = kind(PinnedDatabase(database, high or SENTINEL), low, high, snapshot)
+            current = kind(database, low, high, snapshot)
             return MergedScan(ArchiveScan(archived), current, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints

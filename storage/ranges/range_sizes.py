@@ -8,18 +8,28 @@ halves still have all files of the whole.
 from __future__ import annotations
 
 import heapq
+import re
 from collections.abc import Generator, Iterator
 
 from storage import steps
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import Table
 from storage.encoding.bounds import Bounds
+from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.large_values import logical_bytes
 from storage.encoding.versions import ARCHIVE_PREFIX, VALUES_PREFIX, VERSION_LENGTH, stored_under
-from storage.mvcc.logical_sizes import prefixes_of
+from storage.mvcc.logical_sizes import bytes_of, prefixes_of
+from storage.mvcc.staged_writes import LAYERS_PREFIX
+from storage.mvcc.value_store import PLACE_LENGTH
 from storage.view import StorageView
 
 KEYS_PER_STEP = 1500
+
+_KEY_IN_AREA = {
+    ARCHIVE_PREFIX: slice(PREFIX_LENGTH, -VERSION_LENGTH),
+    VALUES_PREFIX: slice(PREFIX_LENGTH, -VERSION_LENGTH - PLACE_LENGTH),
+    LAYERS_PREFIX: slice(PREFIX_LENGTH + 8, None),
+}
 
 
 def size_bytes(view: StorageView) -> int:
@@ -37,7 +47,7 @@ def live_prefixes(catalogs: Catalogs) -> set[bytes]:
 
 def dividing_keys(view: StorageView, bounds: Bounds, part_bytes: int) -> list[bytes]:
     """Return keys within `bounds` that divide a view into parts of about this size, or of one file. Reads no keys."""
-    files = sorted((each["start_key"][:-VERSION_LENGTH], each["size"]) for each in view.written_database().live_files())
+    files = sorted((_key_of(each["start_key"]), each["size"]) for each in view.written_database().live_files())
     expansion = size_bytes(view) / max(sum(size for _, size in files), 1)
     found, below = {}, 0.0
     for key, size in files:
@@ -51,17 +61,29 @@ def history_bytes(view: StorageView) -> int:
     """Estimate the disk space of a view's old row versions and dropped tables and indexes. Reads no rows."""
     sizes, dropped = view.sizes.version_bytes(), view.garbage.dropped_prefixes()
     file_bytes, all_bytes = view.files.rocksdb_property("rocksdb.live-sst-files-size"), sum(sizes.values())
-    # Compression hides old versions from the first figure, and files with other keys hide them from the second.
-    old_bytes = max(file_bytes - all_bytes, sum(size for _, size in _files(view, ARCHIVE_PREFIX)))
+    # The rows of large transactions are not history, although they are uncounted or, until they have moved, doubled.
+    all_bytes += sum(bytes_of(sum(view.layers.sizes(txid).values())) for txid in view.layers.uncommitted())
+    needed_bytes = all_bytes + view.layers.moved_bytes
+    properties = view.written_database().property_value("rocksdb.aggregated-table-properties")
+    raw_bytes = sum(map(int, re.findall(r"raw value size=(\d+)", properties)))
+    value_bytes = sum(size for _, size in _files(view, VALUES_PREFIX))  # current and superseded ones
+    old_value_bytes = min(value_bytes, file_bytes * max(raw_bytes - needed_bytes, 0) // max(raw_bytes, 1))
+    # Compression hides old versions from the first figure, and files with other keys hide them from the others.
+    old_bytes = max(file_bytes - needed_bytes, sum(size for _, size in _files(view, ARCHIVE_PREFIX)), old_value_bytes)
     dropped_bytes = sum(size for prefix, size in sizes.items() if prefix in dropped or prefix[:4] in dropped)
     return old_bytes + (file_bytes - old_bytes) * dropped_bytes // max(all_bytes, 1)
+
+
+def _key_of(stored: bytes) -> bytes:
+    """Return the key of the row or index entry to which a stored key belongs."""
+    return stored[_KEY_IN_AREA.get(stored[:PREFIX_LENGTH], slice(-VERSION_LENGTH))]
 
 
 def _files(view: StorageView, area: bytes) -> list[tuple[bytes, int]]:
     """Return (a key in the file, size) for the files of the version archive or of large values, in key order."""
     low, high = area + view.bounds.low, area + view.bounds.high
     return sorted(
-        (file["start_key"][len(area) : -VERSION_LENGTH], file["size"])
+        (_key_of(file["start_key"]), file["size"])
         for file in view.written_database().live_files()
         if low <= file["start_key"] and file["end_key"] < high
     )

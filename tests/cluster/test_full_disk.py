@@ -24,9 +24,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.server.data import space_recovery
 from deploy.server.monitoring.status import NodeStatus, fetch_status
 from loadtest.target import free_port
+from storage.maintenance import COLLECT_SECONDS
 from tests.server import Server, start_together
 from tests.tiers import needs_full_node
 
@@ -107,7 +107,7 @@ def wait_until_compacted(nodes: list[Server]) -> None:
     """Wait until no table file has changed for longer than the nodes take to begin a compaction."""
     before = None
     while before != (before := [(table_bytes(node), sorted(node.data.glob("view/*.sst"))) for node in nodes]):
-        time.sleep(1.5 * space_recovery.CHECK_SECONDS)
+        time.sleep(1.1 * COLLECT_SECONDS)
 
 
 def fill_from_outside(node: Server) -> Path:

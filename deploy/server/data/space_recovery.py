@@ -1,9 +1,8 @@
 """Frees disk space on a member that has too little room for the usual ways, which take space first.
 
-- Retention applies old events to the base snapshot, which grows to a second copy of the tables. Here the base snapshot
-  becomes a set of hard links to the storage view's files instead. It is then ahead of the start of the journal, and
-  damage to a shared file affects both. It is copied as soon as there is room.
-- RocksDB rewrites the files that hold deleted keys only when it has another reason. Here it does so immediately.
+Retention applies old events to the base snapshot, which grows to a second copy of the tables. Here the base snapshot
+becomes a set of hard links to the storage view's files instead. It is then ahead of the start of the journal, and
+damage to a shared file affects both. It is copied as soon as there is room.
 """
 
 from __future__ import annotations
@@ -101,22 +100,6 @@ class SpaceRecovery:
         position = self._view.frontier.position
         await share(self._base, self._view)
         self._shared_position, self._is_shared = position, True
-
-    async def compact(self) -> None:
-        """Have RocksDB free the space of deleted keys, until canceled.
-
-        That rewrites many files. It is done for old row versions only if the disk is tight, and for dropped tables only
-        if it has no room for a copy of the tables.
-        """
-        view, horizon, dropped_count = self._view, -1, 0
-        while True:
-            await asyncio.sleep(CHECK_SECONDS)
-            view.store.release()  # on a node without writes, its iterator would keep replaced files forever
-            has_dropped = view.garbage.dropped_count != dropped_count and not self._has_room_for_copy
-            if (has_dropped or (self._disk.is_tight and view.horizon != horizon)) and self._can_flush:
-                horizon, dropped_count = view.horizon, view.garbage.dropped_count
-                await view.flush_async()
-                await view.files.reclaim_space()
 
     async def tend_base(self, lock: Callable[[], AbstractAsyncContextManager[object]]) -> None:
         """Share the base snapshot whenever the disk is tight, and copy it when there is room again, until canceled.

@@ -189,7 +189,6 @@ class Member(JournalPart):
             self.context.spawn(self.placer.run())
         self.context.spawn(self.retention.run())
         if (recovery := self.retention.recovery) is not None:
-            self.context.spawn(recovery.compact())
             self.context.spawn(recovery.tend_base(self.retention.pause))
 
     @property

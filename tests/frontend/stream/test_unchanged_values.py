@@ -6,6 +6,7 @@ the pgoutput messages of PostgreSQL. The values compress so well that PostgreSQL
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -147,6 +148,26 @@ def test_the_same_with_spilling_forks_and_duckdb_passes_verification(oracle: Ora
         check_operations(server, ours, theirs, TABLES["published"])
     report = server.verify()
     assert report["ok"], str(report)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    "new_storage",
+    [
+        f"TRUNCATE t; {FILL.format(1, 150)}",
+        f"DROP TABLE t; {TABLES['key']}; {FILL.format(1, 150)}",
+        f"{FILL.format(1, 150)}; ALTER TABLE t ALTER n TYPE bigint",
+    ],
+    ids=["truncated", "created", "rewritten"],
+)
+def test_no_patch_refers_to_a_row_of_its_own_transaction(ours: Connection, new_storage: str) -> None:
+    """The first rows reach the storage view before COMMIT has sent the update."""
+    ours.execute(f"{TABLES['key']}; CREATE PUBLICATION p FOR ALL TABLES")
+    ours.execute(SLOT)
+    ours.execute(f"BEGIN; {new_storage}; {BUMP} WHERE id = 1; COMMIT")
+    ours.execute(f"{BUMP} WHERE id = 1")
+    time.sleep(2)  # The error shows once the row's first version has been archived.
+    assert [each.count("l" * 17000) for each in sent(ours) if each.startswith("U")] == [1, 1]
 
 
 VALUES = {

@@ -317,6 +317,22 @@ def test_bulk_transactions_conflict_exactly_as_small_ones_do_also_after_a_restar
     run(work())
 
 
+@pytest.mark.parametrize("count", [50, 500])
+@pytest.mark.parametrize("conflicts", [False, True])
+def test_a_large_transaction_renews_a_snapshot_below_the_floor(count: int, conflicts: bool) -> None:
+    settings = ReplicaSettings(directory="/j", entry_bytes_max=1 << 10, bulk_keys_max=100)
+    writes: list[Write] = [(PREFIX + b"%d" % number, bytes(30), 0) for number in range(count)]
+
+    async def work() -> None:
+        replica, _ = await started(simulated(SimulatedDisk()), settings)
+        other = await replica.submit(Proposal(1, 0, writes[-1:] if conflicts else [(PREFIX + b"other", b"v", 0)]))
+        await replica.commit_floor(other.commit_ts)
+        assert (await replica.submit(Proposal(2, 0, writes))).committed != conflicts
+        await replica.stop()
+
+    run(work())
+
+
 def test_reads_that_do_not_fit_into_an_entry_are_refused() -> None:
     async def work() -> None:
         replica, _ = await started(simulated(SimulatedDisk()), ReplicaSettings(directory="/j", entry_bytes_max=4 << 10))

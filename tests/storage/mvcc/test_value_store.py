@@ -169,6 +169,20 @@ def test_a_restart_moves_staged_patches_and_equals_a_replay(tmp_path: Path) -> N
         assert (read(view, 5), count(view), differing_versions(view, replayed)) == (rows(5), 4, [])
 
 
+@pytest.mark.parametrize("action", ["close", "flush", "move", "prepare_fork"])
+def test_a_buffered_patch_finds_its_row_in_a_layer(tmp_path: Path, action: str) -> None:
+    staged, patched = (encode_row([number, b"new" * 10_000]) for number in (2, 3))
+    with closing(StorageView(tmp_path)) as view:
+        commit(view, "small")
+        view.stage(2, [(KEYS[0], staged, WriteKind.UPDATE)])
+        view.publish(event(2, [], 1))
+        view.apply([event(3, [(KEYS[0], make_patch(patched, staged), WriteKind.UPDATE)])])
+        if action != "close":
+            getattr(view, action)()
+    with closing(StorageView(tmp_path, defers_moves=True)) as view:
+        assert read(view, 3)[KEYS[0]] == patched
+
+
 def test_erasure_removes_values_from_the_files(view: StorageView, monkeypatch: pytest.MonkeyPatch) -> None:
     async def erase() -> list[str]:
         return [reason async for reason in erase_view(view, 61, lambda: 60)]

@@ -7,12 +7,14 @@ import contextlib
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from deploy.server.data import disk_space, space_recovery
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.space_recovery import SpaceRecovery
+from deploy.server.data.version_limit import VersionLimit
 from journal.event import Event
 from storage.base_snapshot import open_base
 from storage.view import StorageView
@@ -126,3 +128,17 @@ def test_a_full_disk_gets_the_part_of_the_ballast_that_fits(
         with pytest.raises(TimeoutError):
             asyncio.run(disk.run())
         assert not (tmp_path / "ballast").exists()
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "causes"), [(GB, "forced"), (200 * MB, "forced dropped"), (MB, "forced dropped expired"), (0, "")]
+)
+def test_when_all_files_are_rewritten(usage: SimpleNamespace, tmp_path: Path, free_bytes: int, causes: str) -> None:
+    usage.free = free_bytes
+    limit = VersionLimit(DiskSpace(tmp_path, 100 * MB))
+    files = SimpleNamespace(memtable_bytes=1000, rocksdb_property=lambda _: 100 * MB)
+    for cause in ("forced", "dropped", "expired"):
+        view = Mock(files=files, horizon=5, garbage=SimpleNamespace(dropped_count=int(cause == "dropped")))
+        limit.forced_us = 5 if cause == "forced" else 0
+        assert limit._is_due(view, 0, 0) == (cause in causes)
+        assert not limit._is_due(view, 5, 1)
