@@ -72,8 +72,8 @@ def data_option(store: ClusterStore, cluster: Cluster) -> str:
 
 async def run_command(store: ClusterStore, cluster: Cluster, *words: str, target: str = "") -> str:
     """Run a command that may use the backup at `target`, and return its output. Raise CommandFailed or OSError."""
-    directory = store.directory(cluster.identifier)
-    async with command_environment(store.isolation, directory, cluster.owner, target) as environment:
+    directory, writes = store.directory(cluster.identifier), bool(target) and words[0] != "check"
+    async with command_environment(store.isolation, directory, cluster.owner, target, writes=writes) as environment:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "deploy.tools.cli.background", str(os.getpid()), *words),
             stdin=asyncio.subprocess.DEVNULL,
@@ -84,7 +84,7 @@ async def run_command(store: ClusterStore, cluster: Cluster, *words: str, target
         )
         assert process.stdout is not None
         try:
-            async with asyncio.timeout(None if target and words[0] != "check" else COMMAND_SECONDS_MAX):
+            async with asyncio.timeout(None if writes else COMMAND_SECONDS_MAX):
                 output = (await read_end(process.stdout)).decode(errors="replace")
                 await process.wait()
         except TimeoutError:

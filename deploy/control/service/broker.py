@@ -153,8 +153,6 @@ class _Call:
         self._held.enter_context(keep_awake(self._directory / DATA_NAME))
 
     def put_object(self, token: str, name: _ObjectName) -> None:
-        if self._broker.isolation.restore_recipients.get(token):  # `get_object` would then decrypt any object for it
-            raise PermissionError("a restore may not write to the backup target")
         self._target(token, writes=True).put(name, self._file())
 
     def get_object(self, token: str, name: _ObjectName) -> None:
@@ -174,8 +172,11 @@ class _Call:
         """Return the target of a command's token, or without one the cluster's archive."""
         isolation, cluster = self._broker.isolation, self._cluster
         address = isolation.backup_targets.get(token) if token else self._broker.archive_of(cluster.backup_folder)
-        if not address or (writes and not token and cluster.identifier not in isolation.uploaders):
+        if not address:
             raise PermissionError("only a scheduled backup or the uploading member may use the backup target")
+        # A restore that could write would have `get_object` decrypt any object for it.
+        if writes and not (token in isolation.writing_tokens if token else cluster.identifier in isolation.uploaders):
+            raise PermissionError("this process may not write to the backup target")
         return self._broker.open_target(address)
 
     def _file(self) -> Path:

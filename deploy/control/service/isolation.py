@@ -55,7 +55,7 @@ class Isolation:
     Attributes:
         backup_targets: The address that each running backup may use, by its token.
         restore_recipients: By token, the public key of each process that needs objects which `restore.key` opens.
-        uploaders: The identifiers of the nodes that may write to their archives.
+        uploaders, writing_tokens: The identifiers of the nodes, and the tokens, that may also write.
 
     Raises:
         ConfigError: The process lacks the privileges.
@@ -65,6 +65,7 @@ class Isolation:
         self.backup_targets: dict[str, str] = {}
         self.restore_recipients: dict[str, str] = {}
         self.uploaders: set[str] = set()
+        self.writing_tokens: set[str] = set()
         self._settings = settings
         self._users: dict[str, int] = {}
         _require_privileges(settings.directory)
@@ -168,7 +169,13 @@ def public_environment() -> dict[str, str]:
 
 @contextlib.asynccontextmanager
 async def command_environment(
-    isolation: Isolation | None, directory: Path, owner: str, backup_target: str = "", recipient: str = ""
+    isolation: Isolation | None,
+    directory: Path,
+    owner: str,
+    backup_target: str = "",
+    recipient: str = "",
+    *,
+    writes: bool = False,
 ) -> AsyncIterator[dict[str, str]]:
     """Yield the environment of a program that opens a cluster's data after `enter_from_environment`."""
     path = {"PYTHONPATH": os.pathsep.join(filter(None, [str(_ROOT), os.environ.get("PYTHONPATH")]))}
@@ -179,9 +186,12 @@ async def command_environment(
     if backup_target:
         isolation.backup_targets[token], isolation.restore_recipients[token] = backup_target, recipient
         confinement = msgspec.structs.replace(confinement, backup_token=token)
+    if writes:
+        isolation.writing_tokens.add(token)
     try:
         yield public_environment() | path | {VARIABLE: msgspec.json.encode(confinement).decode()}
     finally:
+        isolation.writing_tokens.discard(token)
         isolation.backup_targets.pop(token, None)
         isolation.restore_recipients.pop(token, None)
         await release(confinement)

@@ -79,7 +79,9 @@ def test_the_broker_does_not_open_a_file_of_the_kernel(tmp_path: Path) -> None:
 def test_a_confined_restore_needs_only_keys_of_its_own(tmp_path: Path) -> None:
     (own, recipient), (wrapped, for_kms), content = new_key(), new_key(), os.urandom(300_000)
     service = Mock(open_target=open_target, restore_key_file=tmp_path / "restore.key")
-    service.isolation = Mock(backup_targets={"token": str(tmp_path)}, restore_recipients={"token": recipient})
+    service.isolation = Mock(
+        backup_targets={"token": str(tmp_path)}, restore_recipients={"token": recipient}, writing_tokens=set()
+    )
     service.isolation.user_id.return_value, target = os.geteuid(), open_target(str(tmp_path))
     for public, secret in ((make_key(service.restore_key_file), own), (for_kms, wrapped)):
         EncryptingTarget(target, [public]).put("saved.age", [content])
@@ -87,6 +89,8 @@ def test_a_confined_restore_needs_only_keys_of_its_own(tmp_path: Path) -> None:
             (call := broker._Call(service, Mock(), [file.fileno()], Mock())).get_object("token", "saved.age")
             with pytest.raises(PermissionError, match="may not write"):
                 call.put_object("token", "foreign.age")
+            with pytest.raises(PermissionError, match="may not write"):
+                call.remove_objects("token", ["saved.age"])
         assert EncryptingTarget(target, (), parse_identities(secret, "")).read("copy.age") == content
 
 
