@@ -41,7 +41,7 @@ def obstacle(placement: Placement, member: NodeLoad, capacity: Capacity) -> str:
     if len({host.release for host in capacity.hosts.values()}) > 1:
         return "the hosts have different releases"
     if not member.is_archived:
-        return "its archive is incomplete"
+        return "its archive is incomplete, or encrypted to keys that the hosts lack"
     if not member.storage.keys() <= {node.name for node in placement.extras}:
         return "a storage node is being removed"
     safe = {node.slot for node in placement.extras if node.name in member.storage and member.storage[node.name].is_safe}

@@ -186,7 +186,7 @@ def _note_history(node: Node) -> None:
 
 
 def _note_archive(node: Node) -> None:
-    if node.archiver is not None and node.view is not None:
+    if node.archiver is not None:
         state, directory = node.archiver.state, Path(node.config.node.data_directory).parent
         lags = state.position < node.journal.position if node.stopped.is_set() else bool(state.error)
         if lags != (directory / ARCHIVE_LAG_NAME).exists():

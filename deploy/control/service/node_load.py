@@ -55,7 +55,7 @@ class LoadMeter:
             load.is_current, load.has_tables = node.has_joined, node.config.node.has_all_tables
             if node.archiver is not None:
                 state = node.archiver.state
-                load.is_archived = state.position > 0 and not state.error
+                load.is_archived = state.position > 0 and state.is_readable and not state.error
                 load.awaits_base = bool(state.progress) or not any(base.is_by_range for base in state.bases)
         return load
 

@@ -18,6 +18,7 @@ class ArchiveState(NamedTuple):
             that has been read back. Both are 0 while this is not known.
         bases: The base snapshots from which those events lead to `position`, oldest first.
         is_readable: False if the nodes have only the public key.
+        needs_other_key: Its KMS key is not the member's, but a former one or that of another region.
         current_at: The Unix time before which it has all commits, or else that of the node's start.
         error: Why the latest attempt has failed, or "".
         progress: How far a base snapshot is, or "".
@@ -27,6 +28,7 @@ class ArchiveState(NamedTuple):
     position: int = 0
     bases: tuple[Base, ...] = ()
     is_readable: bool = False
+    needs_other_key: bool = False
     current_at: float = 0.0
     error: str = ""
     progress: str = ""

@@ -21,9 +21,10 @@ from deploy.server.backup.archive import ArchiveState, open_archive
 from deploy.server.backup.create import RELIST_SECONDS, BackupWriter, read_mark
 from deploy.server.backup.listing import chain_to
 from deploy.server.backup.prune import expire
-from deploy.server.backup.status_file import DAY_SECONDS, recorded_address, write_record
+from deploy.server.backup.status_file import DAY_SECONDS, recorded_address, without_secrets, write_record
 from deploy.server.backup.threads import PacedThread
 from deploy.server.config import Config
+from deploy.server.keys.directory import kms_key_of
 from journal.errors import BorealError
 
 logger = logging.getLogger(__name__)
@@ -76,10 +77,11 @@ class BaseKeeper:
             self.progress = f"taking a base snapshot: {writer.copied_range_count} ranges are done"
 
         try:
+            writer = BackupWriter(other.target, other.directory)  # which refuses the archive of another database
             if self._is_expiry_due:  # first, because the archive may be full
                 self._expire_at = time.monotonic() + EXPIRE_SECONDS
                 expire(other.target, round((time.time() - self._keep_days * DAY_SECONDS) * 1e6))
-            writer = BackupWriter(other.target, other.directory)
+                writer.refresh()
             writer.base_after_ns, self.progress = other.base_after_ns, "taking a base snapshot"
             writer.take_due_base(count_range)
             self.error, self._retry_seconds = "", RETRY_SECONDS[0]
@@ -97,12 +99,16 @@ class Archiver:
 
     Args:
         position, is_uploader: Return the member's journal position, and whether it is to write. A thread calls them.
+        is_hosted: The member is one of a fleet, whose hosts may have different targets.
     """
 
-    def __init__(self, config: Config, position: Callable[[], int], is_uploader: Callable[[], bool]) -> None:
+    def __init__(
+        self, config: Config, position: Callable[[], int], is_uploader: Callable[[], bool], *, is_hosted: bool = False
+    ) -> None:
         self.state = ArchiveState(current_at=time.time())
         self._config = config
         self._directory = Path(config.node.data_directory)
+        self._may_be_private = is_hosted or "://" not in config.archive.archive
         self._position = position
         self._is_uploader = is_uploader
         self._finishing, self._stopped = threading.Event(), threading.Event()
@@ -126,9 +132,9 @@ class Archiver:
     def held_after(self) -> int | None:
         """Return the position after which the member must keep its events.
 
-        It is None if the archive is a directory that the uploader evidently does not share with this host.
+        It is None if the uploader evidently does not write to this member's target.
         """
-        is_private = self._is_unwritten and "://" not in self._config.archive.archive and not self._is_uploader()
+        is_private = self._is_unwritten and self._may_be_private and not self._is_uploader()
         return None if is_private else self.state.position
 
     @property
@@ -139,8 +145,9 @@ class Archiver:
 
     def address_for(self, position: int) -> str:
         """Return the archive's address if the tables can be rebuilt from it at `position` or later, or else ""."""
-        is_usable = self.state.is_readable and max(position, 1) <= (self.held_after or 0)
-        return recorded_address(self._config.archive.archive) if is_usable else ""
+        address, state = self._config.archive.archive, self.state
+        is_usable = state.is_readable and not state.needs_other_key and max(position, 1) <= (self.held_after or 0)
+        return recorded_address(address) if is_usable and address == without_secrets(address) else ""
 
     def hurry(self) -> None:
         """Have a member that does not upload examine the archive at its next step."""
@@ -171,7 +178,8 @@ class Archiver:
             except Exception as error:
                 self._writer = None  # the next one examines what a failed request has left
                 if not self._stopped.is_set():
-                    self.state = self.state._replace(error=_report("update the archive", error, self.state.error))
+                    message = _report("update the archive", error, self.state.error)
+                    self.state = self.state._replace(first=0, position=0, error=message)  # it may have been deleted
                 self._finishing.wait(2 * UPLOAD_SECONDS)
 
     def _step(self, is_last: bool) -> None:
@@ -185,7 +193,7 @@ class Archiver:
             writer.refresh()
         if not is_passive:
             writer.base_after_ns = self._base_after_ns
-            if not is_last:
+            if not is_last and writer.confirm_history():
                 self._bases.poll(writer)
             if position and writer.newest is None:
                 writer.advance_to_now()
@@ -226,6 +234,7 @@ class Archiver:
                 logger.warning("could not record the backup in the data directory: %s", failure)
         if self.state.error and not error:
             logger.info("the archive works again")
+        needs_other_key = any(uri != kms_key_of(self._directory) for uri in writer.kms_keys)
         self.state = ArchiveState(
-            first, last, tuple(bases), writer.is_readable, current_at, error, self._bases.progress
+            first, last, tuple(bases), writer.is_readable, needs_other_key, current_at, error, self._bases.progress
         )

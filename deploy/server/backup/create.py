@@ -133,7 +133,7 @@ class BackupWriter:
         self._is_known = True  # whether a running node confirmed that the target belongs to this database
         self._agree_on_database()
         mark = _decode_mark(target)
-        self._timelines = mark.timelines
+        self._database, self._timelines = mark.database, mark.timelines
         self._require_timeline()
         if mark.format != FORMAT and not is_passive:  # older releases would overlook the new objects
             _put_mark(target, msgspec.structs.replace(mark, format=FORMAT))
@@ -184,8 +184,11 @@ class BackupWriter:
         Raises:
             OtherRecipients: The given keys differ from the recorded ones, or the target is encrypted and no keys are
                 known.
+            OtherHistory: The target has been replaced.
         """
         target, mark = self.target, _decode_mark(self.target)
+        if (mark.database, mark.timelines) != (self._database, self._timelines):
+            raise OtherHistory(f"{target} has been replaced with the backup of another database")
         if mark.recipients and self._given_recipients not in ((), mark.recipients):
             raise OtherRecipients(
                 f"{target} is encrypted to {', '.join(mark.recipients)}: give exactly these keys with --encrypt-to, "
@@ -280,11 +283,20 @@ class BackupWriter:
             damaged |= found
         self._intact &= {item.name for item in items}
         self._agree_on_recipients(items)
+        self._require_one_history()
         self.kms_keys = target.kms_keys() if kms_key_of(self.directory) else ()
         self.is_readable = bool(self.kms_keys) or not target.recipients
         self.listed_at = time.monotonic()
         if not self.is_passive:
             self._tidy()
+
+    def _require_one_history(self) -> None:
+        """Raise OtherHistory if overlapping segments show that a copy of the data directory writes here too."""
+        segments, first, place = self.listing.segments, self._reader.first_position(), None
+        ends = [each.last for each in superfluous(segments)]
+        for each in sorted(segments, key=lambda each: each.last) if ends else ():
+            if each.last >= first and any(each.first <= end <= each.last for end in ends):
+                self._has_end_of(each, place := self._reader.boundary_before(each.last + 1, place))
 
     def _find_damaged(self) -> set[str]:
         """Check the newest objects, and the segments that replace others. Delete those that can be written again."""
@@ -330,13 +342,7 @@ class BackupWriter:
         place = self._place
         if place is None or place.position != newest.last:
             place = self._place = self._reader.boundary_before(newest.last + 1, place)
-        own = self._hash_at(place, newest.last)
-        if own is not None and short_hash(own) != newest.after:
-            raise OtherHistory(
-                f"{self.target} and the journal have different events at position {newest.last}: the target holds "
-                "the backup of another database"
-            )
-        if own is None:
+        if not self._has_end_of(newest, place):
             if not self._is_known:
                 raise BackupError(
                     f"{self.directory} ends at position {place.position}, and the backup at {newest.last}: start the "
@@ -344,6 +350,16 @@ class BackupWriter:
                 )
             return None
         return place
+
+    def _has_end_of(self, segment: Segment, place: RecordBoundary) -> bool:
+        """Check whether the journal has reached a segment's last event. Raise OtherHistory if it has another one."""
+        own = self._hash_at(place, segment.last)
+        if own is not None and short_hash(own) != segment.after:
+            raise OtherHistory(
+                f"{self.target} and the journal have different events at position {segment.last}: the target holds "
+                "the backup of another database"
+            )
+        return own is not None
 
     def _hash_at(self, place: RecordBoundary, position: int) -> bytes | None:
         """Return the hash of an event at or after `place`. Each member groups events into records differently."""
@@ -458,10 +474,13 @@ class BackupWriter:
             path, "a+b", buffering=0, opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW, 0o600)
         ) as notes:
             fcntl.flock(notes, fcntl.LOCK_EX)
-            self.refresh()
-            if self.base_is_due:
-                self.take_base(between, notes)
-            path.unlink(missing_ok=True)
+            try:
+                self.refresh()
+                if self.base_is_due:
+                    self.take_base(between, notes)
+                path.unlink(missing_ok=True)
+            finally:
+                fcntl.flock(notes, fcntl.LOCK_UN)  # a forked worker may keep the file open
 
     def take_base(self, between: Callable[[], object] = lambda: None, notes: BinaryIO | None = None) -> Base:
         """Copy a checkpoint of the tables to the target as a new base snapshot.

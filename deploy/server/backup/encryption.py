@@ -16,6 +16,7 @@ import io
 import os
 import re
 import shutil
+import socket
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -28,6 +29,8 @@ from journal.system import anonymous_file
 
 SUFFIX = ".age"
 KEYS = "keys"
+READ_BYTES_MAX = 256 << 20
+"""The limit for an object that is read into memory. The service reads manifests that tenants have written."""
 
 
 def stem_of(name: str) -> str:
@@ -290,7 +293,8 @@ class EncryptingTarget:
             with file.open("rb") as stream:
                 yield stream
             return
-        read_end, write_end = os.pipe()
+        # A forked worker closes the sockets that it inherits. It would keep a pipe open, and both threads waiting.
+        read_end, write_end = (each.detach() for each in socket.socketpair())
         with ThreadPoolExecutor(1) as thread:
             decrypted = thread.submit(self._decrypt, name, file, write_end)
             try:
@@ -300,19 +304,21 @@ class EncryptingTarget:
                 decrypted.result()  # a decryption failure is the root cause of any error in the reader
 
     def _decrypt(self, name: str, file: Path, descriptor: int) -> None:
-        """Decrypt `file` into a pipe, which the reader may close early."""
-        with suppress(BrokenPipeError), os.fdopen(descriptor, "wb") as pipe, file.open("rb") as sealed:
+        """Decrypt `file` into a socket, which the reader may close early."""
+        with suppress(ConnectionError), os.fdopen(descriptor, "wb") as pipe, file.open("rb") as sealed:
             writer = _Writer(pipe)
             try:
                 _age().decrypt_io(sealed, writer, self._identities)
             except (_age().DecryptError, OSError) as error:
-                if not isinstance(writer.error, BrokenPipeError):
+                if not isinstance(writer.error, ConnectionError):
                     raise BackupError(f"cannot decrypt {self}/{name}: {error}") from error
 
     def read(self, name: str) -> bytes:
         """Return the decrypted contents of a small object. Raise Missing or BackupError if it cannot be read."""
         with anonymous_file() as file:
             self.download(name, file)
+            if file.stat().st_size > READ_BYTES_MAX:
+                raise BackupError(f"{self}/{name} is damaged: it is too large")
             with self.content(name, file) as stream:
                 return stream.read()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import time
 import uuid
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 import msgspec
 
 from deploy.server import confinement
+from deploy.server.backup.status_file import without_secrets
 from journal import system
 from journal.durable_files import fsync_directory
 from journal.errors import BorealError
@@ -190,7 +192,8 @@ class BucketTarget:
     """
 
     def __init__(self, address: str) -> None:
-        self._address = address.rstrip("/")
+        url, address = address.rstrip("/"), without_secrets(address).rstrip("/")
+        self._address = address
         try:
             import obstore
             from obstore.store import from_url
@@ -200,7 +203,7 @@ class BucketTarget:
         endpoint = os.environ.get("AWS_ENDPOINT_URL", os.environ.get("AWS_ENDPOINT", ""))
         try:
             self._store: ObjectStore = from_url(
-                self._address,
+                url,
                 client_options={"allow_http": endpoint.startswith("http://")},
                 retry_config={"retry_timeout": timedelta(seconds=RETRY_SECONDS)},
             )
@@ -286,5 +289,5 @@ class BrokeredTarget:
 
 
 def _first_line(error: Exception) -> str:
-    """Return the first line of an error message. The remaining lines dump the client's internal state."""
-    return str(error).partition("\n")[0]
+    """Return the first line of an error message, without the secrets of its URLs. The rest is internal state."""
+    return re.sub(r"(?<=://)[^/\s]*@|\?[^\s\")]+", "", str(error).partition("\n")[0])

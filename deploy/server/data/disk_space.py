@@ -36,6 +36,9 @@ TREND_SECONDS = 3600.0
 """The time until the disk is full is extrapolated from this period."""
 TREND_SECONDS_MIN = 300.0
 """A shorter period shows mostly the files that a starting node allocates."""
+SHORTAGE_SHARE = 0.01
+SHORTAGE_SECONDS_MAX = 600.0
+"""History is given up only for a lack of room that has lasted this share of the history's age, or this long."""
 DISK_FREE_MIN = 0.15
 DISK_ROOM_BYTES_MIN = 10 << 30
 """With this much room, a small share of a large disk is no reason for a warning."""
@@ -73,6 +76,7 @@ class DiskSpace:
 
     def __init__(self, directory: Path, reserve_bytes: int | None, *, is_shared: bool = False) -> None:
         self._directory = directory
+        self._is_shared = is_shared
         self._ballast = directory / BALLAST_NAME
         self._ballast_bytes = 0
         self._samples: deque[tuple[float, int]] = deque(maxlen=round(TREND_SECONDS / SAMPLE_SECONDS))
@@ -111,9 +115,20 @@ class DiskSpace:
         """Return the room within both the disk and the account's share."""
         return max(min(self.room_bytes if self.total_bytes else UNLIMITED, self.share_room_bytes), 0)
 
-    def history_bytes_max(self, size_bytes: int, share: float) -> int:
-        """Return the limit for history of this size, which may take a share of the room that it would leave."""
-        return max(round(share * (size_bytes + self.usable_bytes)), self.history_bytes_min)
+    def history_bytes_max(self, size_bytes: int, share: float, age_us: int = 0) -> int:
+        """Return the limit for history of this size, which may take a share of the room that it would leave.
+
+        With the history's age, a brief lack of room does not count: another program or a query may free it again.
+        """
+        rooms, seconds = [self.usable_bytes], min(SHORTAGE_SHARE * age_us / 1e6, SHORTAGE_SECONDS_MAX)
+        if seconds > SAMPLE_SECONDS:
+            since = time.monotonic() - seconds
+            rooms += [room for at, room in self._samples if at > since]
+            # The shortage may have caused a restart. A cluster that shares the disk is woken only briefly, however.
+            if not self._is_shared and not (self._samples and self._samples[0][0] <= since):
+                rooms.append(self.total_bytes)
+        room_bytes = min(max(rooms), max(self.share_room_bytes, 0))
+        return max(round(share * (size_bytes + room_bytes)), self.history_bytes_min)
 
     def measure(self, *, is_starting: bool = False) -> int:
         """Update and return `room_bytes`. Delete the ballast file if little else is free."""

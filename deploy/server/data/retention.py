@@ -65,6 +65,8 @@ SLOTS_FILL_MAX = 1.5
 WINDOW_US_MIN = 40_000_000
 """The shortest conflict window. Gateways renew snapshots of half this age before they commit."""
 ARCHIVED_AGE_US = 86_400_000_000
+ARCHIVE_LOST_SECONDS = 600.0
+"""A member whose archive has been unusable for this long creates a base snapshot again."""
 ARCHIVE = "the archive, which does not have them yet"
 SLOT = "a replication slot"
 RECENT = "recent transactions (conflict_window_seconds)"
@@ -113,6 +115,9 @@ class Archive(Protocol):
 
     @property
     def held_after(self) -> int | None: ...
+
+    @property
+    def lag_seconds(self) -> float: ...
 
     def address_for(self, position: int) -> str: ...
 
@@ -266,6 +271,14 @@ class Retention:
         size_bytes = self._log.file_bytes
         return 0.0 if self.disk is None else size_bytes / self.disk.history_bytes_max(size_bytes, DISK_SHARE)
 
+    @property
+    def _lasting_fill(self) -> float:
+        """Return `fill` without a shortage that has only just begun. The status warns in the meantime."""
+        if (fill := self.fill) <= 1 or self.disk is None:
+            return fill
+        size_bytes, age_us = self._log.file_bytes, self.now_us() - (self.kept.commit_ts or self._log.retained_after)
+        return size_bytes / self.disk.history_bytes_max(size_bytes, DISK_SHARE, age_us)
+
     async def run(self) -> None:
         """Remove old events periodically until canceled."""
         while True:
@@ -290,13 +303,14 @@ class Retention:
         return min(max(ARCHIVED_AGE_US, self._view_retention_us), self._limits.age_us or 1 << 63)
 
     async def _tend_base(self) -> None:
-        """Delete the base snapshot once the archive replaces it, and create it again if that is no longer used."""
+        """Delete the base snapshot once the archive replaces it, and create it again if that is unused or lost."""
         log, current = self._log, archive_of(self._path.parent)
         if self._view is None or log.first_position == 1 or self._base_lock.locked():
             return
         start = RetentionPoint(log.first_position - 1, log.retained_after, log.first_lsn)
         archived = None if self.archive is None else self.archive.held_after
         is_known = archived is None or archived >= start.position
+        is_known |= self.archive is not None and self.archive.lag_seconds > ARCHIVE_LOST_SECONDS
         if is_known and self._archive_for(start.position) != current and time.monotonic() > self._retry_at:
             async with self._base_lock:
                 if not await self._prepare(start):
@@ -325,8 +339,8 @@ class Retention:
 
     async def _free_disk(self) -> None:
         """Remove the oldest events, as far as their holders allow, until the journal fits the disk."""
-        log, fill = self._log, self.fill
-        if not await self._is_written():
+        log = self._log
+        if not await self._is_written() or (fill := self._lasting_fill) <= 1:
             return
         wanted_lsn = log.written_lsn - round((log.written_lsn - log.first_lsn) / fill)
         latest_us = self.now_us() - min(WINDOW_US_MIN, self._keeper.kept_us)
@@ -536,7 +550,7 @@ class Retention:
         needs = [RetentionHold(RECENT, commit_ts=self._keeper.removable_through)]
         if self.archive is not None and (position := self.archive.held_after) is not None:
             needs.append(RetentionHold(ARCHIVE, position=position))
-        if not (self._archive_for(log.first_position - 1) and self.fill > SLOTS_FILL_MAX):
+        if not (self._archive_for(log.first_position - 1) and self._lasting_fill > SLOTS_FILL_MAX):
             needs += self._storage_holds()
             if (lsn := self._slots_lsn()) is not None:
                 needs.append(RetentionHold(SLOT, lsn=lsn))

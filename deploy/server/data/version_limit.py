@@ -60,13 +60,14 @@ class VersionLimit:
                 except NodeFatal as error:
                     on_error(view, error)
             self.fill = size_bytes / disk.history_bytes_max(size_bytes, DISK_SHARE)
+            fill = size_bytes / disk.history_bytes_max(size_bytes, DISK_SHARE, now_us() - oldest_us)
             reclaimed = {view: reclaimed.get(view, 0) for view in views()}
             if due := [view for view, horizon in reclaimed.items() if horizon < view.horizon <= self.forced_us]:
                 reclaimed |= {view: view.horizon for view in due}
                 await asyncio.gather(*[self._reclaim(view, on_error) for view in due])
-            elif self.fill > 1 and oldest_us >= self.forced_us and not any(map(_is_compacting, views())):
+            elif fill > 1 and oldest_us >= self.forced_us and not any(map(_is_compacting, views())):
                 # The sizes show the effect of the last round, so another is needed.
-                kept_us = max(round((now_us() - oldest_us) * KEPT_SHARE / self.fill), KEPT_US_MIN)
+                kept_us = max(round((now_us() - oldest_us) * KEPT_SHARE / fill), KEPT_US_MIN)
                 if now_us() - kept_us > oldest_us:
                     self.forced_us = now_us() - kept_us
                     logger.warning("disk space is short: giving up row versions older than %d s", kept_us // 10**6)

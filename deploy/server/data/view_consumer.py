@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 
-from deploy.server.data.erasure import ERASED_NAME
+from deploy.server.data.erasure import ERASED_NAME, load_finished
 from journal.durable_files import fsync_directory
 from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, NodeFatal
@@ -32,7 +32,7 @@ from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read
 from journal.log.event_log import EventLog
 from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
-from storage.base_snapshot import open_base, restore
+from storage.base_snapshot import COLLECT_KEYS, open_base, restore
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import DamagedView
 from storage.ranges.range_map import RangeMap
@@ -49,6 +49,7 @@ ARCHIVED_NAME = "base.archived"
 COLUMNS_NAME = "columns"
 """The directory of `frontend.columnar.files`."""
 _MARK = "view.damaged"
+_REPLACED_NAME = "view.replaced"
 
 FetchBase = Callable[[str, Bounds, Path, int, int], Frontier]
 """Creates a storage view from the archive at an address, at a position between two given ones."""
@@ -116,7 +117,18 @@ def install_received_base(disk: Disk, directory: Path, *, has_tables: bool = Tru
 def _replace_view(directory: Path) -> None:
     """Replace the storage view with a copy of the base snapshot, if there is one."""
     _remove_columns(directory)
-    restore(directory / BASE_NAME, directory / VIEW_NAME)
+    view, aside = directory / VIEW_NAME, directory / _REPLACED_NAME
+    if archive_of(directory) and view.exists() and not aside.exists():  # if the archive is gone, it is the last copy
+        logger.warning("keeping %s until the archive has replaced it; delete it if the disk cannot hold both", aside)
+        view.rename(aside)
+    restore(directory / BASE_NAME, view)
+
+
+def _hide_erased(path: Path, erased_us: int) -> None:
+    """Collect the versions that only the archive still had, before a client can read them. The eraser does the rest."""
+    with closing(StorageView(path, bounds=NO_KEYS)) as view:
+        while erased_us and (view.move() or view.collect(min(erased_us, view.snapshot + 1), COLLECT_KEYS)):
+            pass
 
 
 def _remove_columns(directory: Path) -> None:
@@ -269,6 +281,7 @@ class ViewConsumer:
                 await self._fetch(fetch_base, replica.events)
             else:
                 self._renew(replica.events.first_position, log_position)
+        shutil.rmtree(self._directory / _REPLACED_NAME, ignore_errors=True)
         before = self.view.frontier.position
         await _subscribe(replica, self.view, before)
         return self.view.frontier.position - before
@@ -293,10 +306,11 @@ class ViewConsumer:
     async def _fetch(self, fetch_base: FetchBase, log: EventLog) -> None:
         """Replace the storage view with one from the archive, to which the log's events can be applied."""
         logger.warning("rebuilding the storage view from the archive")
-        self._restore(self._bounds)  # the disk may not have room for both
+        self._restore(self._bounds)
         address, path = archive_of(self._directory), self._directory / f"{VIEW_NAME}.new"
         first, last = log.first_position - 1, log.position
         require_history(log, await asyncio.to_thread(fetch_base, address, self._bounds, path, first, last))
+        await asyncio.to_thread(_hide_erased, path, load_finished(self._directory).erased_us)
         self.view.close()
         shutil.rmtree(self.view.path)
         path.rename(self.view.path)

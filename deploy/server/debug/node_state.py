@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from deploy.server.backup.status_file import without_secrets
 from deploy.server.config import Config
 from deploy.server.monitoring.metric_history import Point
 from deploy.server.monitoring.status import NodeStatus
@@ -46,9 +47,9 @@ def capture_node_state(status: NodeStatus, config: Config, metrics: Collector, h
 
 
 def shown_settings(config: Config) -> dict[str, Any]:
-    """Return all settings as a dict. They hold only the paths of secrets, so nothing needs redacting."""
+    """Return all settings as a dict. Except for the archive's URL, they hold only the paths of secrets."""
     found: dict[str, Any] = msgspec.to_builtins(config.by_name())
-    return found
+    return found | {"archive": without_secrets(config.archive.archive)}
 
 
 def _tasks() -> Iterator[str]:

@@ -42,7 +42,7 @@ class NodeContext:
         peer_tls: The contexts for accepting and for opening connections to other nodes, or None for plain TCP.
         stopped_at, applied_by: See `ReplicaSettings`.
         needs_leader: Set by `Node.hasten_election`, possibly before the replica exists.
-        archiver: None unless the node is a member with an archive.
+        archiver: None unless the node is a member with an archive, and no witness.
     """
 
     def __init__(

@@ -112,7 +112,7 @@ class Eraser:
             if self._member is not None:
                 self._member.replica.broadcast_note(msgspec.msgpack.encode(self._known), to_witnesses=True)
             archiver, reports = self._journal.context.archiver, self._known.reports.values()
-            if archiver is not None and not any(each.doing for each in reports):
+            if archiver is not None and self._finished.erased_us >= before_us:  # a node that has left never finishes
                 # Erased values expire from the archive only behind a base snapshot without them.
                 archiver.request_base(1000 * max([each.finished_us for each in reports], default=0))
         return self._known.before_us

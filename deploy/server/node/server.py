@@ -267,10 +267,12 @@ class Node:
         context.peer_tls = _peer_tls(config.node, is_hosted=bool(context.hosted_as))
         if self._faults is not None:
             context.spawn(self._faults.run())
-        if config.archive.archive and config.node.is_member:
+        if config.archive.archive and config.node.is_member and config.node.kind != "witness":
             from deploy.server.backup.archiver import Archiver
 
-            context.archiver = Archiver(config, lambda: self.journal.position, self._is_uploader)
+            context.archiver = Archiver(
+                config, lambda: self.journal.position, self._is_uploader, is_hosted=bool(context.hosted_as)
+            )
         journal = self.journal = journal_of(context)
         timings = await journal.start()
         journal.lifetime.failed.add_done_callback(self._on_failed)

@@ -7,25 +7,31 @@ is restored. `ARCHIVE_ROWS=5000000` runs the measurement with 1 GB.
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import shutil
+import stat
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from typing import BinaryIO
+from unittest.mock import Mock
 
 import pytest
 
 from deploy.server import confinement
 from deploy.server.admin.api import fetch_position
-from deploy.server.backup import archiver, prune
+from deploy.server.backup import archiver, create, encryption, prune
 from deploy.server.backup.archiver import Archiver
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
-from deploy.server.backup.listing import EVENTS, FILES, Base
+from deploy.server.backup.listing import EVENTS, FILES, Base, segment_stem
 from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.prune import expire, expire_erased, predates_erasure, read_backup, verify
-from deploy.server.backup.target import BackupError, BrokeredTarget, DirectoryTarget, open_target
+from deploy.server.backup.target import BackupError, BrokeredTarget, DirectoryTarget, OtherHistory, open_target
 from deploy.server.config import Config
+from deploy.server.debug.node_state import shown_settings
 from tests.bucket import bucket
 from tests.deploy.control.fleet.fleets import until
 from tests.deploy.server.backup.test_backup import Ended, Ending, opened, restored, silent
@@ -145,6 +151,103 @@ def test_members_learn_what_is_archived(server: Server, tmp_path: Path, monkeypa
         for each in (uploader, other):
             asyncio.run(each.close())
     assert restored(path, tmp_path / "data").position >= position
+
+
+@pytest.mark.parametrize("case", ["failing", "other key", "password", "other bucket", "unwritten bucket"])
+def test_a_member_relies_only_on_an_archive_that_it_can_use(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
+    position, address = commit(server), "https://u:p@host/a" if case == "password" else "s3://bucket/a"
+    BackupWriter(target := opened(tmp_path / "a"), server.data).advance_to_now()
+    for name, value in {"UPLOAD_SECONDS": 0.05, "IDLE_SECONDS": 0, "RETRY_SECONDS": (0, 0)}.items():
+        monkeypatch.setattr(archiver, name, value)
+    monkeypatch.setattr(archiver, "open_archive", Mock(return_value=target))
+    config = Config.of(data_directory=str(server.data), archive=address)
+    (member := Archiver(config, lambda: position, lambda: False, is_hosted=case == "other bucket")).start()
+    try:
+        until(lambda: member.held_after)
+        assert member.address_for(position) == ("" if case == "password" else address)
+        if case == "failing":
+            monkeypatch.setattr(target, "items", Mock(side_effect=BackupError("no such bucket")))
+        elif case == "other key":
+            monkeypatch.setattr(target, "kms_keys", lambda: ("file:old",))
+            for module in (archiver, create):
+                monkeypatch.setattr(module, "kms_key_of", lambda _: "file:new")
+        elif case != "password":
+            (tmp_path / "a").rename(tmp_path / "elsewhere")
+        wanted = {"failing": 0, "unwritten bucket": 0, "other bucket": None}.get(case, member.held_after)
+        until(
+            lambda: (
+                (member.address_for(position), member.held_after, bool(member.state.error))
+                == ("", wanted, case == "failing")
+            )
+        )
+    finally:
+        asyncio.run(member.close())
+
+
+@pytest.mark.parametrize("case", ["replaced", "a copy is behind", "a copy is ahead"])
+def test_another_history_in_the_target_is_noticed_and_left_alone(server: Server, tmp_path: Path, case: str) -> None:
+    (writer := BackupWriter(target := opened(tmp_path), server.data)).advance_to_now()
+    for _ in range(2):
+        commit(server)
+    writer.advance_to_now()
+    commit(server)
+    BackupWriter(opened(tmp_path.with_suffix(".other")), server.data).advance_to_now()  # waits for the journal's files
+    assert (own := writer.newest)
+    if case == "replaced":
+        create._put_mark(target, create.Mark(create.FORMAT, "other"))
+    else:
+        foreign = own._replace(last=own.last + (1 if case == "a copy is ahead" else -1), after="0" * 16)
+        target.put_checked(segment_stem(foreign), "", [b"other events"])
+    before = target.items("")
+    for attempt in (
+        writer.advance if case == "replaced" else writer.refresh,
+        lambda: BackupWriter(target, server.data),
+    ):
+        with pytest.raises(OtherHistory):
+            attempt()
+    assert target.items("") == before
+
+
+def test_a_forked_worker_holds_up_no_archive_thread(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    target = EncryptingTarget(
+        DirectoryTarget(tmp_path / "a"), [make_key(key := tmp_path / "key")], read_identities(key)
+    )
+    (writer := BackupWriter(target, server.data)).advance_to_now()
+    assert writer.newest
+    with target.content(writer.newest.name, tmp_path / "a" / writer.newest.name) as stream:
+        assert stat.S_ISSOCK(os.fstat(stream.fileno()).st_mode)  # which a worker closes
+    with ExitStack() as worker:
+
+        def fork_and_fail(_: object, notes: BinaryIO) -> None:
+            worker.callback(os.close, os.dup(notes.fileno()))
+            raise BackupError(notes.name)
+
+        writer.base_after_ns = 1
+        monkeypatch.setattr(writer, "take_base", fork_and_fail)
+        with pytest.raises(BackupError) as failed:
+            writer.take_due_base()
+        fcntl.flock(worker.enter_context(Path(str(failed.value)).open()), fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+@pytest.mark.parametrize(
+    "address", ["https://u:hunter2@127.0.0.1:9/a", "https://127.0.0.1:9/a?sig=hunter2", "x://u:hunter2@b"]
+)
+def test_the_secrets_of_an_address_are_not_shown(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("deploy.server.backup.target.RETRY_SECONDS", 0)
+    with pytest.raises(BackupError) as failed:
+        open_target(address).items("")
+    assert "hunter2" not in f"{failed.value} {shown_settings(Config.of(archive=address))}"
+
+
+def test_a_huge_manifest_is_not_read_into_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(encryption, "READ_BYTES_MAX", 10)
+    (tmp_path / "manifest").write_bytes(bytes(11))
+    with pytest.raises(BackupError, match="too large"):
+        read_manifest(opened(tmp_path), "manifest")
 
 
 @pytest.mark.release

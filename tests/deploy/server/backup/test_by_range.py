@@ -47,8 +47,10 @@ from tests.server import Server
 pytestmark = pytest.mark.xdist_group("by range")
 
 STATEMENTS = [
-    "CREATE TABLE item (id integer PRIMARY KEY, name text UNIQUE)",
-    "INSERT INTO item SELECT n, 'item ' || n FROM generate_series(1, 60) n",
+    "CREATE TABLE item (id integer PRIMARY KEY, body text, name text UNIQUE)",
+    # Updates of the rows with a large body are patches, which need the previous version.
+    "INSERT INTO item SELECT n, CASE WHEN n % 6 = 0 THEN repeat(md5(n::text), 100 + n % 4 * 300) END, 'item ' || n "
+    "FROM generate_series(1, 60) n",
     "CREATE TABLE early AS SELECT generate_series(1, 20) AS n",
     "CREATE TABLE late AS SELECT generate_series(1, 20) AS n",
     "UPDATE item SET name = name || 'a' WHERE id % 2 = 0",
@@ -57,11 +59,11 @@ STATEMENTS = [
     "UPDATE item SET name = name || 'b' WHERE id % 4 = 0",  # the oldest part is here
     "DELETE FROM item WHERE id % 10 = 2",
     "TRUNCATE late",
-    "INSERT INTO item VALUES (5, 'again'), (45, 'once more')",
+    "INSERT INTO item (id, name) VALUES (5, 'again'), (45, 'once more')",
     "CREATE TABLE wide AS SELECT n, repeat('x', 4000) AS filler FROM generate_series(1, 600) n",
     "UPDATE item SET name = name || 'c' WHERE id % 3 = 0",  # the newest part is here
     "DELETE FROM wide WHERE n > 10",
-    "INSERT INTO late VALUES (1)",
+    "INSERT INTO late VALUES (1); UPDATE item SET name = name || 'd' WHERE id % 6 = 0",
 ]
 OLDEST, NEWEST = 7, 12
 MEMBERS = "n1=127.0.0.1:1"

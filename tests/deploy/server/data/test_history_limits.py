@@ -14,21 +14,25 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import psycopg
 import pytest
 
 from deploy.control.service.clusters import CopyOrder
 from deploy.control.service.copy_process import copy
+from deploy.server.admin.api import ErasureOrder, send_erasure_request
 from deploy.server.backup import archiver
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.rebuild import fetch_base
 from deploy.server.backup.target import BackupError, DirectoryTarget
-from deploy.server.data import retention, version_limit
+from deploy.server.data import disk_space, retention, version_limit
 from deploy.server.data.verify import verify_directory
 from deploy.server.data.view_consumer import archive_of, mark_damaged
+from deploy.server.node.erasure import Eraser
 from deploy.server.node.server import Node
 from journal.raft.free_space import UNLIMITED, FreeSpace
 from storage import maintenance
@@ -190,14 +194,76 @@ def test_the_archive_stands_in_for_what_it_has(tmp_path: Path, monkeypatch: pyte
     assert verify_directory(data, fetch_base).ok
 
     mark_damaged(data)
+    tables = {each.name for each in data.glob("view/*.sst")}
     shutil.move(archive, tmp_path / "away")
     with pytest.raises(BackupError), default_node(data, archive=archive):
         pass
+    assert tables == {each.name for each in data.glob("view.replaced/*.sst")} != set()
     shutil.move(tmp_path / "away", archive)
     with default_node(data) as node:  # without the setting, the base snapshot comes back
         assert value(node, "SELECT count(*) FROM t") == ROW_COUNT + 1
         until(node, lambda: not archive_of(data))
     assert verify_directory(data).ok
+    assert not (data / "view.replaced").exists()
+
+
+@pytest.mark.release
+def test_erased_rows_stay_hidden_and_a_lost_archive_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data, archive = tmp_path / "data", tmp_path / "archive"
+    start = partial(running, data, archive=str(archive), retention_hours=24, journal_retention_hours=0)
+    with start() as node:
+        value(node, "CREATE TABLE t AS SELECT 'private' AS v")
+        old = f"SELECT v FROM t AS OF SYSTEM TIME '{value(node, 'SELECT clock_timestamp()::text')}'"
+        value(node, "DELETE FROM t")
+        assert value(node, old) == "private"
+        send_erasure_request(data, ErasureOrder(before_us="now"))
+        until(node, lambda: node.archiver and node.archiver.state.bases)
+    shutil.rmtree(archive / "bases")  # as if the node had stopped before that base snapshot
+    mark_damaged(data)
+    monkeypatch.setattr(Eraser, "_refresh", lambda _: 0)  # a client may be faster
+    with start() as node:
+        with pytest.raises(psycopg.errors.SnapshotTooOld):
+            value(node, old)
+        assert archive_of(data)
+    shutil.rmtree(archive)
+    archive.touch()
+    monkeypatch.setattr(retention, "ARCHIVE_LOST_SECONDS", 0)
+    with start() as node:
+        until(node, lambda: not archive_of(data))
+    assert verify_directory(data).ok
+
+
+@pytest.mark.parametrize(
+    ("age_hours", "full_seconds", "is_restarted", "is_shared", "is_given_up"),
+    [
+        (1000, 60, False, False, False),
+        (1000, 60, True, False, False),
+        (1000, 60, False, True, False),
+        (1000, 60, True, True, True),
+        (1000, 700, False, False, True),
+        (1000, 700, True, False, True),
+        (1, 60, False, False, True),
+    ],
+)
+def test_a_brief_shortage_costs_no_old_history(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    age_hours: int,
+    full_seconds: int,
+    is_restarted: bool,
+    is_shared: bool,
+    is_given_up: bool,
+) -> None:
+    monkeypatch.setattr(disk_space, "time", clock := Mock())
+    disk, size_bytes = disk_space.DiskSpace(tmp_path, 0, is_shared=is_shared), 10 << 30
+    disk.total_bytes = 10 * size_bytes
+    for now in range(0 if is_restarted else -1000, full_seconds, 5):
+        clock.monotonic.return_value, disk.room_bytes = now, 2 * size_bytes * (now < 0)
+        disk.record_trend()
+    assert disk.history_bytes_max(size_bytes, 0.5) < size_bytes  # the status warns
+    assert (disk.history_bytes_max(size_bytes, 0.5, age_hours * 3600 * 10**6) < size_bytes) == is_given_up
 
 
 def test_writers_are_paced_by_the_fullest_member_that_has_room() -> None:
