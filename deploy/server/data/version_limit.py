@@ -63,12 +63,13 @@ class VersionLimit:
                 except NodeFatal as error:
                     on_error(view, error)
             self.fill = size_bytes / disk.history_bytes_max(size_bytes, DISK_SHARE)
+            fill = size_bytes / disk.history_bytes_max(size_bytes, DISK_SHARE, now_us() - oldest_us)
             reclaimed = {view: reclaimed.get(view, (0, 0)) for view in views()}
             due = [view for view, last in reclaimed.items() if self._is_due(view, *last)]
             is_collected = oldest_us >= self.forced_us and all(view.horizon > self.forced_us for view in due)
-            if self.fill > 1 and is_collected and not any(map(_is_compacting, views())):
+            if fill > 1 and is_collected and not any(map(_is_compacting, views())):
                 # The sizes show the effect of the last round, so another is needed.
-                kept_us = max(round((now_us() - oldest_us) * KEPT_SHARE / self.fill), KEPT_US_MIN)
+                kept_us = max(round((now_us() - oldest_us) * KEPT_SHARE / fill), KEPT_US_MIN)
                 if now_us() - kept_us > oldest_us:
                     self.forced_us = now_us() - kept_us
                     logger.warning("disk space is short: giving up row versions older than %d s", kept_us // 10**6)
