@@ -428,6 +428,9 @@ class PostgresConnection(asyncio.Protocol):
         self._blocked &= ~(DRAINING | LEAVING)
         if not self._blocked & CLOSED:
             leave(self)
+            if self._blocked & (REPORTING | CLOSED) == REPORTING and self.session is not None:
+                self._blocked &= ~REPORTING
+                self.session.report()  # a notification has arrived meanwhile, and no ReadyForQuery may follow
             self._continue()
 
     # --- the transport's callbacks --------------------------------------------------------------------------------

@@ -503,6 +503,20 @@ def test_a_transaction_may_end_during_drain() -> None:
         assert kinds(client.read_until_ready(2)) == "CZE"
 
 
+def test_a_notification_is_sent_after_an_attempt_to_move_the_session(monkeypatch: pytest.MonkeyPatch) -> None:
+    with Served() as served, closing_raw(served.raw()) as client:
+        (connection,) = served.listener.connections
+        notification = message(b"A", b"\0\0\0\1news\0\0")
+        monkeypatch.setattr(type(connection.session), "report", lambda _: connection.send(notification))
+
+        def notify_during_attempt() -> None:
+            connection.drain(lambda _: None)
+            connection.report()
+
+        served.call(notify_during_attempt)
+        assert client.socket.recv(100) == notification
+
+
 def test_messages_sent_before_half_close_are_processed(served: Served) -> None:
     with closing_raw(served.raw()) as client:
         before = {session: len(session.log) for session in live_sessions}
