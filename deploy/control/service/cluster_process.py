@@ -393,11 +393,9 @@ class _ClusterProcess:
         """Return the time until work is due. A node whose peers have left remembers what it knew before."""
         node, now = self._node, time.monotonic()
         is_led = node.journal.leader_name not in (None, node.journal.name)
+        is_led &= node.member is not None or self._demand != "none"  # a gateway is slow to notice that all have left
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
-            due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
-            # A gateway loses the job lease when the members go to sleep, which may be before it notices that.
-            may_forget = node.member is not None or self._demand != "none"
-            self._due_at = due_at if may_forget else min(due_at, self._due_at)
+            self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:

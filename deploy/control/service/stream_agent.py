@@ -36,6 +36,7 @@ from frontend.stream.slots import Slot, point_now
 from frontend.stream.webhooks import Webhook, decode_webhook, encode_webhook
 from journal.callbacks import result_of
 from journal.event import Verdict
+from storage import waiting
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID
 
 logger = logging.getLogger(__name__)
@@ -141,7 +142,7 @@ class _StreamSenders(WebhookSenders):
                 await self._write(slot.name, None)
         for name, stream in self._live().items():
             if stream.state.status == "CREATING" and self._slots.find(name) is None:
-                lsn, now_us = point_now(self._tail).lsn, time.time_ns() // 1000
+                lsn, now_us = (await waiting.call(point_now, self._tail)).lsn, time.time_ns() // 1000
                 await self._write(name, Slot(name, PLUGIN, lsn, BOOTSTRAP_ROLE_OID, now_us, definition=_DEFINITION))
 
     async def _write(self, name: str, new: Slot | None) -> None:
