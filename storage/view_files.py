@@ -104,7 +104,7 @@ class ViewFiles:
             raise CorruptData(f"view {path} cannot be opened: {error}") from error
         write_options: Any = WriteOptions()
         write_options.disable_wal = True
-        self.database.set_write_options(write_options)
+        self.database.raw.set_write_options(write_options)
 
     def rocksdb_property(self, name: str) -> int:
         """Return an integer property of RocksDB, or 0 if it is unavailable."""

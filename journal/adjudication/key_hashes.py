@@ -19,7 +19,7 @@ from journal.adjudication.conflict_keys import CONFLICT_SUM, NONE, STRENGTH, Tou
 from journal.event import FIRST_TABLE, Write
 
 KEY_HASHES = 255
-"""Takes the place of a LockStrength in `Fragment.relations` and `Event.relations`, beside a block of entries."""
+"""Takes the place of a LockStrength in `Fragment.relations` and `Event.relations`, next to a block of entries."""
 
 HASHES_MAX = 4_000_000
 """A transaction with more keys sends no hashes. They must fit into one message to a gateway."""
