@@ -33,6 +33,12 @@ def full_bytes_max(placement: Placement, capacity: Capacity) -> float:
     return min(filter(None, sizes), default=math.inf) / DISK_PARTS
 
 
+def is_due(placement: Placement, size_bytes: int, size_max: float, capacity: Capacity) -> bool:
+    """Check whether a cluster should be converting. Half the size will do if a load or others are filling the disks."""
+    is_tight = any(capacity.is_filling(node.host, size_bytes) for node in placement.nodes if node.slot.role == "full")
+    return placement.layout == "converting" or (placement.layout == "full" and size_bytes >= size_max / (1 + is_tight))
+
+
 def obstacle(placement: Placement, member: NodeLoad, capacity: Capacity) -> str:
     """Return why a member must keep its tables according to its report, or ""."""
     if not member.is_current:

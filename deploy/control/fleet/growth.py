@@ -170,7 +170,7 @@ class Growth:
             new = replace(new, layout="converting")
         for scaler in self._scalers[key]:
             new = scaler.step(new, load, conditions, size_max)
-        is_due = new.layout == "converting" or (new.layout == "full" and load.size_bytes >= size_max)
+        is_due = conversion.is_due(new, load.size_bytes, size_max, capacity)
         self.obstacles[key] = conversion.obstacle(new, load, capacity) if is_due else ""
         if new.layout == "converting" and load.is_archived:
             idle = [node for node, at in self._active_at.items() if conditions.now - at > self._settings.shrink_seconds]

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from deploy.control.fleet.conversion import full_bytes_max, next_placement
+from deploy.control.fleet.conversion import full_bytes_max, is_due, next_placement
 from deploy.control.fleet.placement import Capacity, Disk, plan, to_evict
 from deploy.control.fleet.ranged_copies import with_storage
 from deploy.control.fleet.scaling import Conditions, Scaler, sessions_to_shed
@@ -132,6 +132,9 @@ def test_the_smallest_disk_decides_and_a_fleet_without_an_archive_converts_nothi
     hosts = {name: replace(host, backup_target="s3://b") for name, host in HOSTS.items()}
     assert full_bytes_max(CONVERTING, capacity(hosts=hosts, eb1=Disk(1, 400), eb2=Disk(1, 40))) == 100
     assert full_bytes_max(CONVERTING, capacity(hosts=hosts | {"ec1": HOSTS["ec1"]})) == math.inf
+    for room_bytes, size_min in ((500, 250), (200, 125)):
+        full, fleet = replace(CONVERTING, layout="full"), capacity(eb1=Disk(room_bytes, 1000))
+        assert [is_due(full, size, 250, fleet) for size in (size_min - 1, size_min)] == [False, True]
 
 
 def test_a_filling_host_adds_a_storage_node_and_the_last_gateways_wait_for_successors() -> None:
