@@ -26,6 +26,7 @@ from tests.simulation.cluster import Cluster
 from tests.simulation.loop import Process, current_process
 
 DISK_BYTES = 1 << 40
+EMPTY_DISK = shutil.disk_usage("/")._replace(total=DISK_BYTES, used=0, free=DISK_BYTES)
 FLUSH_SECONDS_MEAN = 0.01
 
 
@@ -101,7 +102,7 @@ class RealDisks:
         with (
             patch.object(view_files, "_options", without_compaction),
             patch("storage.maintenance.free_space", lambda view: None),
-            patch.object(shutil, "disk_usage", lambda path: (DISK_BYTES, 0, DISK_BYTES)),
+            patch.object(shutil, "disk_usage", lambda path: EMPTY_DISK),
             patch.multiple(
                 StorageView,
                 __init__=open_view,
