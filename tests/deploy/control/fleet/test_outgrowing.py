@@ -168,13 +168,14 @@ def site_of(path: Path, host_count: int, **settings: object) -> Iterator[Site]:
 
 def test_eight_hosts_hold_twice_the_size_of_one(tmp_path: Path) -> None:
     with site_of(tmp_path, 8) as site:
-        site.grow(2 * HOST_MB)
+        # Compressed, the rows still fit on no host. Two uncompressed replicas would leave no room for the journal.
+        site.grow(2 * HOST_MB, random_bytes=ROW_BYTES * 6 // 10)
         site.run("CREATE INDEX ON bulk (tag)")
         assert site.run("SELECT count(*) FROM bulk WHERE tag = 0") == [(site.row_count // 1000,)]
         site.sleep()
         site.lose_a_range()
         site.restore()
-        for resize in site.resizes:  # two replicas each of the cluster and its branch would fill the disks completely
+        for resize in site.resizes:  # a branch has two replicas of its own
             resize(2 * HOST_MB)
         site.branch()
 
