@@ -141,9 +141,12 @@ def choose(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> d
 
 def to_evict(name: str, sizes: Mapping[Placement, int], capacity: Capacity) -> str:
     """Return `Presence.evicted` given the sizes of a host's members: the last one, or the largest that can move."""
-    if not capacity.is_filling(name):
+    if not capacity.is_up(name):
         return ""
     disk = capacity.disks[name]
+    if not capacity.is_filling(name):  # free space fluctuates, so a move that has begun is finished
+        moving = [each for each in sizes if any(node.state == "joining" for node in each.nodes)]
+        sizes = {each: sizes[each] for each in moving if each.key == disk.evicted}
     for placement in sorted(sizes, key=lambda each: (each.key != disk.evicted, -sizes[each]))[:EVICTION_TRIES_MAX]:
         trial = dataclasses.replace(capacity, disks={**capacity.disks, name: disk._replace(evicted=placement.key)})
         chosen = choose(placement, trial, sizes[placement])

@@ -121,7 +121,8 @@ class Repair:
 
     async def _evict(self) -> None:
         name, capacity = self._links.name, Capacity.of(self._state, self._links, self.lost)
-        placements = self._state.placements.values() if capacity.is_filling(name) and not self.is_paused else ()
+        is_needed = capacity.is_filling(name) or self._links.present[name].evicted
+        placements = self._state.placements.values() if is_needed and not self.is_paused else ()
         sizes = {each: size for each in placements if (size := self._member_bytes(each))}
         self._links.announce(evicted=to_evict(name, sizes, capacity))
 

@@ -177,3 +177,6 @@ def test_members_need_room_and_the_largest_that_can_move_leaves_a_filling_host()
     assert to_evict("ec1", sizes, capacity(ec1=low)) == ""  # it is alone in its zone
     assert joining(capacity(ea1=low), 300) == []
     assert joining(capacity(ea1=low._replace(evicted="medium")), 300) == ["ea2"]
+    relieved = capacity(ea1=Disk(500, 1000, "medium"))
+    assert to_evict("ea1", sizes, relieved) == ""
+    assert to_evict("ea1", {plan(placed("medium"), relieved, 300): 300}, relieved) == "medium"
