@@ -145,8 +145,7 @@ def to_evict(name: str, sizes: Mapping[Placement, int], capacity: Capacity) -> s
         return ""
     disk = capacity.disks[name]
     if not capacity.is_filling(name):  # free space fluctuates, so a move that has begun is finished
-        moving = [each for each in sizes if any(node.state == "joining" for node in each.nodes)]
-        sizes = {each: sizes[each] for each in moving if each.key == disk.evicted}
+        sizes = {it: sizes[it] for it in sizes if it.key == disk.evicted and len(it.nodes) > len(it.slots)}
     for placement in sorted(sizes, key=lambda each: (each.key != disk.evicted, -sizes[each]))[:EVICTION_TRIES_MAX]:
         trial = dataclasses.replace(capacity, disks={**capacity.disks, name: disk._replace(evicted=placement.key)})
         chosen = choose(placement, trial, sizes[placement])
