@@ -141,9 +141,11 @@ def choose(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> d
 
 def to_evict(name: str, sizes: Mapping[Placement, int], capacity: Capacity) -> str:
     """Return `Presence.evicted` given the sizes of a host's members: the last one, or the largest that can move."""
-    if not capacity.is_filling(name):
+    if not capacity.is_up(name):
         return ""
     disk = capacity.disks[name]
+    if not capacity.is_filling(name):  # free space fluctuates, so a move that has begun is finished
+        sizes = {it: sizes[it] for it in sizes if it.key == disk.evicted and len(it.nodes) > len(it.slots)}
     for placement in sorted(sizes, key=lambda each: (each.key != disk.evicted, -sizes[each]))[:EVICTION_TRIES_MAX]:
         trial = dataclasses.replace(capacity, disks={**capacity.disks, name: disk._replace(evicted=placement.key)})
         chosen = choose(placement, trial, sizes[placement])
