@@ -81,7 +81,9 @@ def _copy_backup(order: CopyOrder, config: Config) -> RangeSource | None:
     planned = plan(read_listing(saved.items("")), point, is_recent=True, is_witness=False)
     if order.allows_ranges and planned.base is not None and planned.base.is_by_range:
         position, range_count = restore_member(saved, config, planned, point)
-        return RangeSource(position, sum(each.byte_count for each in (planned.base, *planned.segments)), range_count)
+        return RangeSource(
+            position, planned.base.byte_count + sum(each.byte_count for each in planned.segments), range_count
+        )
     if order.refusal:
         raise BackupError(order.refusal)
     restore(saved, config, point, is_recent=bool(order.source_directory), progress=lambda *_: None)
