@@ -239,7 +239,7 @@ class JobRow(NamedTuple):
     rows_done: int
     started_at: int
     updated_at: int
-    is_validation: bool
+    kind: str
 
 
 class StatementRow(NamedTuple):

@@ -8,18 +8,22 @@ from contextlib import contextmanager
 from frontend.errors import SqlError
 
 
+class TransactionTooLarge(SqlError):
+    """An error that smaller transactions might avoid."""
+
+
 @contextmanager
 def disk_errors() -> Iterator[None]:
     """Convert an OSError raised while spilling a transaction's writes to disk into SQLSTATE 53100."""
     try:
         yield
     except OSError as error:
-        raise SqlError("53100", f"could not write the transaction's changes to disk: {error}") from error
+        raise TransactionTooLarge("53100", f"could not write the transaction's changes to disk: {error}") from error
 
 
 def transaction_too_large(size: int, limit: int) -> SqlError:
     """Return the 54000 error for a transaction whose writes take `size` bytes, which exceeds `limit`."""
-    return SqlError(
+    return TransactionTooLarge(
         "54000",
         f"transaction size limit {limit >> 20}mb exceeded",
         detail=f"The transaction's writes take {size} bytes.",

@@ -9,7 +9,7 @@ from storage.catalog.objects import REWRITE_STEP, CatalogObject, Index, Material
 
 _INTERNAL_FIELDS = {
     "version", "storage", "generation", "row_key", "indexes", "next_index_id", "referenced_by", "index_id",
-    "holds_rows", "primary_added_later",
+    "holds_rows", "primary_added_later", "reserved_storage",
 }  # fmt: skip
 """The fields that say how an object is stored, or that repeat what another record says."""
 

@@ -689,6 +689,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
         default_settings: Defaults for all databases (ALTER ROLE ALL), with the lowest precedence. They are stored in
             the record of `postgres`.
         locale: The locale of the collation "default".
+        reserved_storage: The storage ids that rewrite jobs of any database are filling, in the record of `postgres`.
     """
 
     connection_limit: int = -1
@@ -700,6 +701,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
     builtin_acls: tuple[BuiltinAcl, ...] = ()
     default_acls: tuple[DefaultAcl, ...] = ()
     locale: Locale = C_LOCALE
+    reserved_storage: tuple[int, ...] = ()
 
 
 class PublishedRelation(msgspec.Struct, frozen=True, kw_only=True):

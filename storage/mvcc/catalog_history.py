@@ -15,8 +15,10 @@ from storage.catalog.history import CatalogCache
 from storage.catalog.objects import (
     C_LOCALE,
     CATALOG_STORAGE_ID,
+    DATABASE_OID,
     FIRST_USER_STORAGE_ID,
     CatalogObject,
+    Database,
     Index,
     Locale,
     Table,
@@ -144,11 +146,11 @@ class CatalogHistory:
         return change
 
     def has_prefix(self, prefix: bytes) -> bool:
-        """Check whether the newest catalogs have a table or index with this key prefix."""
+        """Check whether the newest catalogs have a table or index with this key prefix, or reserve it."""
         storage, index_id = struct.unpack(">IH", prefix)
         table = self.newest.table_stored_at(storage)
         if table is None or index_id == 0:
-            return table is not None
+            return table is not None or storage in self.newest.first.database.reserved_storage
         indexes = [self.newest.find(oid) for oid in table.indexes]
         return any(isinstance(index, Index) and index_id in index.index_ids for index in indexes)
 
@@ -184,6 +186,9 @@ class CatalogHistory:
                 if isinstance(table, Table):
                     for index_id in before.index_ids:
                         self._released[keys.prefix(table.storage, index_id)] = event.commit_ts
+            elif oid == DATABASE_OID and isinstance(before, Database) and isinstance(after, Database):
+                for storage in sorted({*before.reserved_storage} - {*after.reserved_storage}):
+                    self._filled[keys.prefix(storage, 0)] = event.commit_ts
         return records
 
     def advance(self) -> Records:

@@ -1,4 +1,4 @@
-"""Job records: the state of concurrent index builds and constraint validations, stored in the journal.
+"""Job records: the state of index builds, constraint validations and table rewrites, stored in the journal.
 
 A job is a row under a reserved storage id. Each batch of index entries rewrites that row in the same transaction. A
 build that resumes after a crash or on another node therefore starts where the last batch ended, and if two nodes write
@@ -23,17 +23,18 @@ _PENDING_PREFIX = keys.prefix(JOBS_STORAGE_ID, 1)
 """Key prefix of pending jobs."""
 _VALIDATION_PREFIX = keys.prefix(JOBS_STORAGE_ID, 2)
 """Key prefix of constraint validations."""
+_REWRITE_PREFIX = keys.prefix(JOBS_STORAGE_ID, 3)
 
 
 class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """A running or recently finished index build or constraint validation.
+    """A running or recently finished index build, constraint validation or table rewrite.
 
     Attributes:
         job_id: The identifier shown to clients: 26 letters and digits.
         command: The statement that started the job.
         process_id, role: Process id and role of the session that ran the statement.
-        index: OID of the index, which identifies the job. A validation has an OID of its own.
-        name: Schema-qualified name of the index, or of the validated table, at that time.
+        index: OID of the index, which identifies the job. Other jobs have an OID of their own.
+        name: Schema-qualified name of the index, or of the table, at that time.
         storage, index_id: Where the entries are written. If the table has a different storage id by now, that was
             written with all its entries.
         after: Key of the last indexed row, or b"" if there is none or the job is over.
@@ -43,7 +44,9 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
         sqlstate, message, detail: The error, if the job failed.
         is_pending: Writers do not maintain the index yet. `node` waits for its open transactions to end before they are
             required to.
-        constraint: OID of the constraint to validate, or 0 for an index build.
+        constraint: OID of the constraint to validate, or 0 for another job.
+        is_rewrite: The job runs the statement of a `Rewrite`.
+        error_fields: (name, value) of further attributes of the error, such as its hint.
     """
 
     job_id: str
@@ -67,6 +70,18 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     detail: str | None = None
     is_pending: bool = False
     constraint: int = 0
+    is_rewrite: bool = False
+    error_fields: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def kind(self) -> str:
+        """Return the `job_type` of sys.jobs."""
+        return "TABLE_REWRITE" if self.is_rewrite else "VALIDATE_CONSTRAINT" if self.constraint else "INDEX_BUILD"
+
+    @property
+    def rewrite_key(self) -> bytes:
+        """Return the storage key of the job's `Rewrite`."""
+        return _REWRITE_PREFIX + self.index.to_bytes(4, "big")
 
     @property
     def key(self) -> bytes:
@@ -79,6 +94,28 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
         return self.status not in ("submitted", "processing")
 
 
+class CopiedRows(NamedTuple):
+    """The progress of one pass over a table.
+
+    Attributes:
+        storage: The reserved storage id that has the copies of the first `rows` rows.
+        digest: A hash of those rows and of the definitions, or b"" if no other session can continue the pass.
+    """
+
+    storage: int
+    rows: int
+    digest: bytes
+
+
+class Rewrite(msgspec.Struct, array_like=True, frozen=True):
+    """The statement of a rewrite job. The record exists until the statement commits, or the job ends otherwise."""
+
+    sql: str
+    login_role: int
+    settings: tuple[dict[str, str], dict[str, str]]
+    copies: tuple[CopiedRows, ...] = ()
+
+
 class StoredJob(NamedTuple):
     """A job with the commit timestamp of its record (µs since the Unix epoch)."""
 
@@ -87,6 +124,7 @@ class StoredJob(NamedTuple):
 
 
 encode_job = msgspec.msgpack.Encoder().encode
+decode_rewrite = msgspec.msgpack.Decoder(Rewrite).decode
 _decode = msgspec.msgpack.Decoder(Job).decode
 
 

@@ -67,18 +67,13 @@ def test_a_failed_plain_build_leaves_no_index(gateway: Server) -> None:
 
 def test_what_needs_one_transaction_is_refused_with_a_hint_that_works(gateway: Server) -> None:
     with gateway.connect() as db:
-        for sql, hint in (
-            ("alter table t alter n type text", "in batches"),
-            ("alter table t add unique (s)", "USING INDEX"),
-            ("select 1; create index on t (s)", "CONCURRENTLY"),
-        ):
-            with pytest.raises(psycopg.errors.ProgramLimitExceeded, match=hint):
-                db.execute(sql.encode())
-        db.execute("create index concurrently on t (s)")
-        db.execute("alter table t add m text")
-        for low in range(0, ROWS, BATCH):
-            db.execute(f"update t set m = n where id >= {low} and id < {low + BATCH}".encode())
-        assert db.execute("select count(*) from t where m = n::text").fetchone() == (ROWS,)
+        for sql in ("alter table t alter n type bigint", "alter table t add unique (s)", "create index on t (s)"):
+            with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="outside a transaction block"):
+                db.execute(f"select 1; {sql}".encode())
+            db.execute(sql.encode())
+        db.execute("create temporary table other ()")
+        with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="temporary objects"):
+            db.execute("alter table t alter n type int")
 
 
 def test_aggregates_and_vector_searches_need_no_copy_of_the_table(gateway: Server) -> None:

@@ -48,6 +48,7 @@ from frontend.services.plans.plan_cache import PLAN_BYTES_MAX
 from frontend.services.region import ANSWER_SECONDS_MAX
 from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
 from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
+from frontend.session.protocol.job_session import JobConnection
 from frontend.session.protocol.memory_pressure import end_largest
 from frontend.session.protocol.revocations import Revocations
 from frontend.session.protocol.startup import open_session
@@ -141,6 +142,7 @@ class SqlPart(ABC):
         if self._is_single_node:
             services.region.fixed_coordinator = self.config.node.name
         self._watch(watchdog)
+        services.index_builds.open_session = partial(JobConnection, services, self.registry)
         context.closing.callback(services.index_builds.stop)  # before the watchdog and the workers
         self.cancel_elsewhere: Callable[[bytes], None] = lambda key: None
         self._job_lease: JobLease | None = None

@@ -23,6 +23,9 @@ if it holds at one snapshot. The node scans the whole table at that snapshot, an
 Reading each batch at a new snapshot would be wrong: an UPDATE of the primary key can move a row behind the scan without
 checking its foreign keys. The scan starts over after a restart, on another node, and after DDL on the tables.
 
+**A table rewrite** runs in a session of its own (`frontend.session.commands.rewrite_jobs`). The batches here only
+record its progress and its outcome.
+
 **Failures.** Any error discards the batch, and a new transaction records it in the job. If that fails too, the job
 releases its locks and its slot, and a later poll starts it again.
 
@@ -41,7 +44,7 @@ import logging
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from time import thread_time
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 import msgspec
 
@@ -50,7 +53,7 @@ from frontend.evaluation.context import plain_context
 from frontend.services.node_leases import has_left, holder_in
 from frontend.services.usage import Account, Usage
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
-from frontend.sql.ddl.table_parts import constraints, table_rewrite
+from frontend.sql.ddl.table_parts import constraints, index_jobs, table_rewrite
 from frontend.sql.executor.prefetching import prefetch_keys
 from frontend.transaction.lock_modes import DDL_SHARE
 from frontend.transaction.locks import SHARE, LockConflict
@@ -64,7 +67,17 @@ from storage import waiting
 from storage.catalog.objects import Index, Role, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
-from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key, jobs_from
+from storage.mvcc.index_jobs import (
+    Job,
+    Rewrite,
+    StoredJob,
+    all_jobs,
+    decode_rewrite,
+    encode_job,
+    find_job,
+    job_key,
+    jobs_from,
+)
 
 if TYPE_CHECKING:
     from frontend.services.backend import Backend
@@ -93,7 +106,7 @@ Write transactions that are still open in its region then fail with 40001.
 """
 
 PROGRESS_SECONDS = 0.5
-"""How often a validation records its progress, which keeps other nodes from taking it over."""
+"""How often a validation or rewrite records its progress, which keeps other nodes from taking it over."""
 
 QUEUED_SECONDS = 0.05
 """How long a pending job waits for its table lock per attempt. New writers queue behind it during that time."""
@@ -104,6 +117,11 @@ UNAVAILABLE_SECONDS = 0.5
 KEPT_US = 30 * 60 * 1_000_000
 """How long the outcome of a finished job is retained."""
 
+SESSIONS_MAX = 20
+"""How often a node starts the statement of a rewrite that keeps ending with one of `_TRANSIENT_ERRORS`."""
+
+_TRANSIENT_ERRORS = ("08", "40001", "40003", "57P03", "72000")
+_ERROR_FIELDS = ("hint", "schema", "table", "column", "datatype", "constraint")
 _RETRYABLE_OUTCOMES = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD, Outcome.TOO_LARGE)
 
 Steps = Generator[float | None, None, Any]
@@ -136,6 +154,15 @@ class _Validation(NamedTuple):
     chunks: Iterator[tuple[int, object]]
 
 
+class JobSession(Protocol):
+    """A session that is running the statement of a rewrite job, or has failed with `error`."""
+
+    error: SqlError | None
+
+    def close(self) -> None:
+        """End the session, if it is still open."""
+
+
 class _Work:
     """The state of a job that this node is running."""
 
@@ -152,6 +179,14 @@ class _Work:
         self.made_for: tuple[Table, Index] | None = None  # the table and index versions that `entries` was compiled for
         self.entries: Entries | None = None
         self.validation: _Validation | None = None
+        self.session: JobSession | None = None
+        self.session_count = 0
+
+    def close_session(self) -> None:
+        """End the session of a rewrite, if there is one."""
+        session, self.session = self.session, None
+        if session is not None:
+            session.close()
 
 
 class _MeteredStep(waiting.Job):
@@ -174,7 +209,7 @@ class _MeteredStep(waiting.Job):
 
 
 class IndexBuilds:
-    """The runner of index builds and constraint validations on one node.
+    """The runner of index builds, constraint validations and table rewrites on one node.
 
     Jobs are replicated rows, and every node with tables polls them. A new job is *pending*: the node that submitted it
     waits for its own open writers to end, and then starts it. From then on the leader runs the batches, as does the
@@ -182,6 +217,9 @@ class IndexBuilds:
     (`PENDING_SECONDS_MAX` if it is pending, unless the submitter is a lost gateway of the node's region). The leader
     also deletes the rows of finished jobs after `KEPT_US`.
     """
+
+    open_session: Callable[[Job, Rewrite], JobSession]
+    """Set by the node, because sessions belong to a higher layer."""
 
     def __init__(
         self, node: Backend, committer: Committer, locks: RegionLocks, identifiers: IdentifierAllocator, usage: Usage
@@ -242,12 +280,14 @@ class IndexBuilds:
         self._interrupt(index)
         work = self._works.get(index) or self._begin(index)
         work.is_cancelled = True
+        work.close_session()
         self._wake(work)
 
     def stop(self) -> None:
         """Discard the running batches and start no others. The jobs continue after a restart, or on another node."""
         self._is_stopped = True
-        for index in list(self._works):
+        for index, work in list(self._works.items()):
+            work.close_session()
             self._interrupt(index)
 
     def _interrupt(self, index: int) -> None:
@@ -264,6 +304,8 @@ class IndexBuilds:
         return transaction is not None and any(oid in _locks_of(transaction).queues for oid in transaction.dependencies)
 
     def _is_dropped(self, job: Job) -> bool:
+        if job.is_rewrite:  # Its statement reports that.
+            return False
         catalog = self._node.view.catalogs.of(job.database)
         found = None if catalog is None else catalog.objects.get(job.table if job.constraint else job.index)
         if isinstance(found, Table):
@@ -314,6 +356,7 @@ class IndexBuilds:
         work.meter.stop()
         if error is not None:
             del self._works[work.index]
+            work.close_session()
             self._release_transaction(work)
             self._usage.close(work.meter)
             if isinstance(error, NodeFatal) or not isinstance(error, Exception):
@@ -469,6 +512,8 @@ class IndexBuilds:
         """
         node = self._node
         catalog = node.view.catalogs.of(job.database)
+        if job.is_rewrite:
+            return (yield from self._supervise(job, transaction, work))
         if job.constraint:
             return job if job.is_over else (yield from self._validate(job, catalog, transaction, work))
         index = catalog.objects.get(job.index) if catalog is not None else None
@@ -540,6 +585,32 @@ class IndexBuilds:
             yield 0
         return _with_progress(job, last, count), scan.done
 
+    def _supervise(self, job: Job, transaction: Transaction, work: _Work) -> Generator[float, None, Job]:
+        """Let the statement of a rewrite run for `PROGRESS_SECONDS`, and return the updated job."""
+        node, replace = self._node, msgspec.structs.replace
+        if (stored := transaction.get(job.rewrite_key)) is None:  # It has committed, whatever its session was told.
+            return replace(job, status="completed", rows_done=job.rows_total, message="", detail=None)
+        rewrite, error = decode_rewrite(stored), work.session.error if work.session else None
+        work.is_cancelled |= error is not None and error.sqlstate in ("57014", "57P01")
+        if work.is_cancelled or job.is_over:
+            draft = CatalogDraft(node.view.catalogs.first, transaction, self._identifiers)
+            work.close_session()
+            index_jobs.end_rewrite(transaction, draft, job, rewrite)
+            return job if job.is_over else replace(job, status="cancelled")
+        if job.status == "submitted" or job.node != node.node_id:  # Only the node that commits this starts a session.
+            work.close_session()
+            return replace(job, status="processing", node=node.node_id)
+        if error is not None:
+            if not error.sqlstate.startswith(_TRANSIENT_ERRORS) or work.session_count >= SESSIONS_MAX:
+                raise error
+            logger.info("the job for %s is postponed: %s", job.name, error)
+            return replace(job, status="submitted")
+        if work.session is None:
+            work.session = self.open_session(job, rewrite)
+            work.session_count += 1
+        yield PROGRESS_SECONDS
+        return replace(job, rows_done=sum([each.rows for each in rewrite.copies]))
+
     def _validate(
         self, job: Job, catalog: Catalog | None, transaction: Transaction, work: _Work
     ) -> Generator[float, None, Job]:
@@ -597,7 +668,10 @@ def _failed(job: Job, error: Exception) -> Job:
         logger.error("the job for %s failed", job.name, exc_info=error)
         error = SqlError("XX000", f"{type(error).__name__}: {error}")
     message, detail = truncated(error.message), error.detail and truncated(error.detail)
-    return msgspec.structs.replace(job, status="failed", sqlstate=error.sqlstate, message=message, detail=detail)
+    fields = tuple([(name, truncated(value)) for name in _ERROR_FIELDS if (value := getattr(error, name))])
+    return msgspec.structs.replace(
+        job, status="failed", sqlstate=error.sqlstate, message=message, detail=detail, error_fields=fields
+    )
 
 
 def _abandon_index(transaction: Transaction, draft: CatalogDraft, index: Index, job: Job) -> Job:

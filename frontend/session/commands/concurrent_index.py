@@ -90,7 +90,7 @@ def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Sig
     environment = SessionEnvironment(client, arguments)
     tag = yield from client.runner.until_committed(lambda: _define(client, node, environment))
     for job in environment.submitted:
-        yield from _until_over(client, job)
+        yield from until_over(client, job)
     for step in environment.later or ():
         yield from run(client, step, arguments)
     return str(tag)
@@ -185,7 +185,8 @@ def _nothing() -> None:
     """Ignore the wake-up for a granted lock; the session polls for it shortly afterward."""
 
 
-def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
+def until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
+    """Wait for a job as `wait_for` does, and cancel it if the statement is canceled."""
     awaited = client.services.index_builds.awaited
     awaited[process_id := client.connection.startup.process_id] = job.index
     try:
@@ -226,12 +227,13 @@ def _raise_failure(client: Client, job: Job) -> None:
         # The reason can contain values of rows, and every role sees job ids in sys.jobs.
         raise JobFailed("42501", f"job {job.job_id} did not complete, and its details are hidden from this role")
     if job.status == "cancelled":
-        raise JobFailed("57014", f"the job for the index {job.name} was cancelled")
+        raise JobFailed("57014", f"the job for the {'table' if job.is_rewrite else 'index'} {job.name} was cancelled")
     if job.status == "failed":
         objects = client.block.newest.catalog.objects
         table, index = objects.get(job.table), objects.get(job.index)
         error = JobFailed(job.sqlstate, job.message, detail=job.detail)
-        if error.sqlstate == "23505" and isinstance(table, Table) and not job.constraint:
+        vars(error).update(job.error_fields)
+        if error.sqlstate == "23505" and isinstance(table, Table) and job.kind == "INDEX_BUILD":
             error.schema, error.table = objects[table.schema].name, table.name
             error.constraint = index.name if isinstance(index, Index) else job.name.removeprefix(f"{error.schema}.")
         raise error

@@ -27,7 +27,7 @@ from frontend.sql.compiler.foreign_keys import pending_checks
 from frontend.sql.ddl import invariants, lock_levels
 from frontend.sql.ddl.administration import schemas
 from frontend.sql.ddl.draft import CatalogDraft, share_of
-from frontend.sql.ddl.environment import EXECUTORS, Batch, DdlEnvironment, QueryRun, Steps, executes
+from frontend.sql.ddl.environment import EXECUTORS, Batch, Copier, DdlEnvironment, QueryRun, Steps, executes
 from frontend.sql.ddl.stored import definitions
 from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.dsql import checks
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 class SessionEnvironment:
     """The session's implementation of `DdlEnvironment`."""
 
-    __slots__ = ("_arguments", "_client", "later", "locks_changes", "submitted")
+    __slots__ = ("_arguments", "_client", "copier", "later", "locks_changes", "submitted")
 
     def __init__(self, client: Client, arguments: Arguments, *, locks_changes: bool = True) -> None:
         self.locks_changes = locks_changes
@@ -63,6 +63,7 @@ class SessionEnvironment:
         self._arguments = arguments
         self.submitted: list[Job] = []
         self.later: list[ast.Reindex] | None = None
+        self.copier: Copier | None = None
 
     @property
     def transaction(self) -> Transaction:

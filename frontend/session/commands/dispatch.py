@@ -19,7 +19,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.offload.tasks import TICK, Signal
 from frontend.services.plans.plan_cache import NO_ARGUMENTS, PLANNABLE, Arguments, PlannedStatement
-from frontend.session.commands import concurrent_index, cursors, lock_table, routines, transactions
+from frontend.session.commands import concurrent_index, cursors, lock_table, rewrite_jobs, routines, transactions
 from frontend.session.commands.audit import note_ddl
 from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, execute_ddl
 from frontend.session.commands.explain import explain_columns, explain_statement
@@ -38,6 +38,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
+from frontend.transaction.limits import TransactionTooLarge
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
@@ -115,24 +116,37 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     if handler is not None:
         begun = handler(client, node, arguments)
         result = begun if isinstance(begun, CommandResult) else (yield from begun)
-    elif isinstance(node, concurrent_index.Concurrent) and concurrent_index.commits_itself(client, node, arguments):
-        result = CommandResult((yield from concurrent_index.run(client, node, arguments)))
-    elif isinstance(node, ast.CreateIndex) and node.asynchronous and concurrent_index.must_defer(client, node):
-        jobs = yield from concurrent_index.run_deferred(client, node, arguments)
-        result = CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
     elif isinstance(node, DDL_STATEMENTS):
-        work = partial(client.runner.execute, partial(_run_ddl, client, node, arguments))
-        # Once the client has a job's ID, the statement can no longer be retried.
-        is_job = isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous
-        result = (
-            yield from client.runner.until_committed(work) if is_job and client.block.statement.is_alone else work()
-        )
-        yield TICK  # Each statement of a pipeline begins a new time slice, so a slow one must end its own.
+        target = rewrite_jobs.target_of(client, node)
+        try:
+            result = yield from _dispatch_ddl(client, node, arguments)
+        except TransactionTooLarge as error:
+            if target is None:
+                raise
+            error.__traceback__ = None  # It would keep the attempt's rows for as long as the job takes.
+            result = CommandResult(command_name(node))
+            yield from rewrite_jobs.submit_and_wait(client, target, text, result.tag)
     elif isinstance(node, ast.UnsupportedStatement):
         raise unsupported(node.name)
     else:
         raise unsupported(_spelled(type(node).__name__))
     note_ddl(client, node, text)
+    return result
+
+
+def _dispatch_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps:
+    if isinstance(node, concurrent_index.Concurrent) and concurrent_index.commits_itself(client, node, arguments):
+        return CommandResult((yield from concurrent_index.run(client, node, arguments)))
+    if isinstance(node, ast.CreateIndex) and node.asynchronous and concurrent_index.must_defer(client, node):
+        jobs = yield from concurrent_index.run_deferred(client, node, arguments)
+        return CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
+    work = partial(client.runner.execute, partial(_run_ddl, client, node, arguments))
+    # Once the client has a job's ID, the statement can no longer be retried.
+    is_job = isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous
+    result: CommandResult = (
+        yield from client.runner.until_committed(work) if is_job and client.block.statement.is_alone else work()
+    )
+    yield TICK  # Each statement of a pipeline begins a new time slice, so a slow one must end its own.
     return result
 
 

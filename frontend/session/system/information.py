@@ -417,8 +417,8 @@ class SessionInformation:
             details = ": ".join(filter(None, (job.message, job.detail)))
             yield JobRow(
                 job.job_id, job.status, details, job.command, job.role, job.process_id, job.database, job.table,
-                job.table if job.constraint else job.index, job.name, max(job.rows_total, job.rows_done),
-                job.rows_done, job.started_us, commit_ts + UNIX_EPOCH_MICROSECONDS, bool(job.constraint),
+                job.index if job.kind == "INDEX_BUILD" else job.table, job.name, max(job.rows_total, job.rows_done),
+                job.rows_done, job.started_us, commit_ts + UNIX_EPOCH_MICROSECONDS, job.kind,
             )  # fmt: skip
 
     @waits_in_node

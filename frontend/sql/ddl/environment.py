@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from journal.event import Write
     from storage.catalog.catalog import Catalog
     from storage.catalog.databases import Catalogs
-    from storage.catalog.objects import CatalogObject
+    from storage.catalog.objects import CatalogObject, Table
     from storage.mvcc.index_jobs import Job
 
 Batch = list[tuple[Any, ...]]
@@ -77,6 +77,16 @@ class QueryRun(NamedTuple):
     batches: Iterator[Batch | float]
 
 
+class Copier(Protocol):
+    """Commits the rows of a statement's rewrites in batches (`frontend.session.commands.rewrite_jobs`)."""
+
+    def prepare(self, before: Table, after: Table) -> Generator[Batch, None, int]:
+        """Begin or resume the copy of a locked table, and return the storage id that `after` must get."""
+
+    def chunks(self, before: Table, after: Table) -> Iterator[tuple[Transaction, list[tuple[bytes, bytes]]]]:
+        """Yield the remaining (key, encoded row) pairs in chunks, each with the transaction for their copies."""
+
+
 class DdlEnvironment(Protocol):
     """The session state and services that a DDL statement uses."""
 
@@ -93,6 +103,10 @@ class DdlEnvironment(Protocol):
     @property
     def later(self) -> list[ast.Reindex] | None:
         """Return the list of steps that follow in transactions of their own, or None if the statement has only one."""
+
+    @property
+    def copier(self) -> Copier | None:
+        """Return None unless a rewrite job runs the statement."""
 
     @property
     def context(self) -> Context:

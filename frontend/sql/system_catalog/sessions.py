@@ -118,7 +118,7 @@ def sees_session_of(context: Context, role: int) -> bool:
 def _pg_stat_progress_create_index(context: Context) -> Iterator[Row]:
     """Yield the progress of concurrent index builds on all nodes."""
     for job in context.system.jobs():
-        if job.is_validation or job.status not in ("submitted", "processing"):
+        if job.kind != "INDEX_BUILD" or job.status not in ("submitted", "processing"):
             continue
         database = context.authority.objects.get(job.database)
         where = job.process_id, job.database, None if database is None else database.name

@@ -29,22 +29,21 @@ def _settings(context: Context) -> Iterator[Row]:
 
 @rows_of("sys", "jobs", from_catalog=False)
 def _jobs(context: Context) -> Iterator[Row]:
-    """Jobs of CREATE INDEX CONCURRENTLY, CREATE INDEX ASYNC and ALTER TABLE ASYNC, until half an hour after they end.
+    """Jobs of CONCURRENTLY and ASYNC statements, and of DDL on very large tables, until half an hour after they end.
 
-    `status` is `submitted`, `processing`, `completed`, `failed` or `cancelled`. `job_type` is `INDEX_BUILD` or
-    `VALIDATE_CONSTRAINT`, and the object is the index or the table. Jobs of other roles are shown without details.
-    Members of pg_read_all_stats see the details of all jobs, except for error messages.
+    `status` is `submitted`, `processing`, `completed`, `failed` or `cancelled`. `job_type` is `INDEX_BUILD`,
+    `VALIDATE_CONSTRAINT` or `TABLE_REWRITE`, and the object is the index or the table. Jobs of other roles are shown
+    without details. Members of pg_read_all_stats see the details of all jobs, except for error messages.
     """
     for job in context.system.jobs():
         if job.database != context.catalog.database_oid:
             continue
-        kind = "VALIDATE_CONSTRAINT" if job.is_validation else "INDEX_BUILD"
-        about: Row = (None, kind, None, None, None)
+        about: Row = (None, job.kind, None, None, None)
         if sees_session_of(context, job.role):
             details: str | None = f"{job.rows_done} of {job.rows_total} rows"
             if job.details:  # An error can quote rows.
                 details = job.details if context.principal.has_privileges_of(job.role) else None
-            about = (details, kind, CLASS_OID, job.index_oid, job.index_name)
+            about = (details, job.kind, CLASS_OID, job.index_oid, job.index_name)
         yield (job.job_id, job.status, *about, job.started_at, job.updated_at)
 
 

@@ -162,6 +162,8 @@ def rebuild_indexes(
     for index in environment.draft.catalog.indexes_of(table) if table.partition_key is None else ():
         if index.holds_rows or not is_wanted(index):
             continue
+        if environment.copier and index.valid and environment.draft.catalog.table(oid).storage != table.storage:
+            continue  # The job has rebuilt it together with an earlier index.
         if environment.later is None or is_temporary(oid):
             yield from rebuild_index(environment, index.oid, concurrently=False)
         else:

@@ -187,7 +187,7 @@ def install_key(environment: DdlEnvironment, table: Table, index: Index, constra
     elif not fresh:
         yield from table_rewrite.build_index(environment, changed, index)
         if primary:
-            changed = with_not_null(changed, index)
+            changed = with_not_null(environment.draft.catalog.table(table.oid), index)
             environment.draft.put(changed)
             if not ENABLED.late_keys:
                 for _ in make_readable(environment.transaction):

@@ -15,11 +15,14 @@ part adds an index that is neither maintained nor read, which conflicts with no 
 when those writers have ended.
 
 ALTER TABLE ASYNC … VALIDATE CONSTRAINT writes only a job. Writers already enforce a constraint that is NOT VALID.
+
+`frontend.session.commands.rewrite_jobs` describes the jobs that rewrite a table.
 """
 
 from __future__ import annotations
 
 from base64 import b32encode
+from collections.abc import Iterable
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
@@ -27,10 +30,14 @@ import msgspec
 
 from frontend.sql.ddl import names
 from frontend.transaction.write_buffer import DELETE, INSERT, KEY_UPDATE
-from storage.mvcc.index_jobs import Job, encode_job, job_key
+from storage.catalog.objects import DATABASE_OID, Database
+from storage.catalog.partitions import with_descendants
+from storage.mvcc.index_jobs import CopiedRows, Job, Rewrite, encode_job, job_key
 
 if TYPE_CHECKING:
+    from frontend.sql.ddl.draft import CatalogDraft
     from frontend.sql.ddl.environment import DdlEnvironment
+    from frontend.transaction.transaction import Transaction
     from storage.catalog.objects import Constraint, Index, Table
 
 
@@ -51,6 +58,31 @@ def submit_validation(environment: DdlEnvironment, table: Table, constraint: Con
     job = _new_job(environment, table, "ALTER TABLE ASYNC", oid, table.name, constraint=constraint.oid)
     environment.transaction.put(job.key, encode_job(job), INSERT)
     environment.submitted.append(job)
+
+
+def submit_rewrite(environment: DdlEnvironment, table: Table, command: str, rewrite: Rewrite) -> Job:
+    """Write and return a job that runs a statement on the table after this transaction commits."""
+    transaction, tables = environment.transaction, with_descendants(environment.draft.catalog, table)
+    rows = sum([transaction.store.count_rows(each.storage, transaction.snapshot) or 0 for each in tables])
+    job = _new_job(environment, table, command, environment.draft.new_oid(), table.name)
+    job = msgspec.structs.replace(job, is_rewrite=True, rows_total=rows)
+    transaction.put(job.key, encode_job(job), INSERT)
+    transaction.put(job.rewrite_key, encode_job(rewrite), INSERT)
+    return job
+
+
+def reserve_storage(draft: CatalogDraft, added: set[int], *, released: Iterable[CopiedRows]) -> None:
+    """Change the reserved storage ids. The rows under a released one are garbage, unless a table has it by then."""
+    database = draft.catalog.objects[DATABASE_OID]
+    assert isinstance(database, Database)
+    reserved = added.union(database.reserved_storage) - {each.storage for each in released}
+    draft.put(msgspec.structs.replace(database, reserved_storage=tuple(sorted(reserved))))
+
+
+def end_rewrite(transaction: Transaction, draft: CatalogDraft, job: Job, rewrite: Rewrite) -> None:
+    """Delete the statement of a job, and release its storage ids."""
+    transaction.put(job.rewrite_key, b"", DELETE)
+    reserve_storage(draft, set(), released=rewrite.copies)
 
 
 def _new_job(

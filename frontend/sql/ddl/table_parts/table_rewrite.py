@@ -10,6 +10,7 @@ foreign key also locks the rows that it references. A constraint that writers en
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
+from itertools import repeat
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -34,6 +35,7 @@ from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
+from frontend.transaction.limits import TransactionTooLarge
 from frontend.transaction.lock_modes import DDL_SHARE
 from frontend.transaction.schema_checks import row_range
 from frontend.transaction.transaction import KEY_SHARE, make_readable
@@ -113,15 +115,18 @@ def _stored_rows(
     environment: DdlEnvironment, table: Table, chunk_rows: int = CHUNK_ROWS, *, allows_writers: bool = False
 ) -> Iterator[list[tuple[bytes, bytes]]]:
     """Yield all rows of the table in chunks of (key, encoded row). Raise as `_exclude_writes` does."""
-    transaction = environment.transaction
+    _begin_scan(environment, table, allows_writers=allows_writers)
+    scan = environment.transaction.scan(*row_range(table.storage))
+    while not scan.done:
+        yield scan.fetch(chunk_rows)
+
+
+def _begin_scan(environment: DdlEnvironment, table: Table, *, allows_writers: bool = False) -> None:
     names.require_unused(environment, table, "rebuild or validate")
-    assert not transaction.buffer.write_only, "a write-only statement tried to read its own writes"
+    assert not environment.transaction.buffer.write_only, "a write-only statement tried to read its own writes"
     if not allows_writers:
         _exclude_writes(environment, table)
     environment.draft.scanned.add(table.oid)
-    scan = transaction.scan(*row_range(table.storage))
-    while not scan.done:
-        yield scan.fetch(chunk_rows)
 
 
 def _exclude_writes(environment: DdlEnvironment, table: Table) -> None:
@@ -150,14 +155,12 @@ def table_bytes(store: Store, snapshot: int, table: Table) -> int:
 
 
 def _too_large(table: Table, room_bytes: float, *, is_rewrite: bool) -> SqlError:
-    return SqlError(
+    return TransactionTooLarge(
         "54000",
         f'table "{table.name}" is too large to be {"rewritten" if is_rewrite else "indexed"} in one transaction',
         detail=f"transaction_bytes_max and the free disk space of the nodes allow {int(room_bytes) >> 20} MiB.",
-        hint="Add a new column or table, fill it in batches, and rename it."
-        if is_rewrite
-        else "Use CREATE INDEX CONCURRENTLY or REINDEX CONCURRENTLY on each table or partition, without user-defined "
-        "functions. Add a constraint afterward, with USING INDEX.",
+        hint="ALTER TABLE, CREATE INDEX, REINDEX, CLUSTER and VACUUM FULL of one table have no such limit outside a "
+        "transaction block, without CONCURRENTLY, in a session that has not used temporary objects.",
     )
 
 
@@ -170,10 +173,19 @@ _YIELD: Batch = []
 def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
     """Write the entries of a new index for all existing rows, unless the storage views can derive them.
 
+    A rewrite job gives the whole table new storage instead, so the caller must read the table's record again.
+
     Raises:
         SqlError: 23505 for duplicate keys in a unique index, 23502 for a NULL in a primary key.
     """
     environment.draft.note_build(table, index)
+    if environment.copier is not None and table.partition_key is None:
+        after = in_new_storage(environment, environment.draft.catalog.table(table.oid), only_moves=True)
+        yield from rewrite_rows(environment, table, after)
+        if index.primary:
+            columns = [table.columns[number - 1] for number in sorted({part.number for part in index.key})]
+            yield from validate_not_null(environment, table, *[each for each in columns if not each.not_null])
+        return
     first = first_step(table, index) if _may_derive(environment, table, index) else None
     if first is not None:
         names.require_unused(environment, table, "rebuild or validate")
@@ -233,10 +245,10 @@ def _write_scanned(
     try:
         draft.is_indexing = True
         for pairs in _stored_rows(environment, before):
-            if writes.size_bytes > room_bytes:
-                raise _too_large(before, room_bytes, is_rewrite=after.storage != before.storage)
             for _ in writes.add(scan(transaction, pairs, context)):
                 yield _YIELD
+            if transaction.buffer.bytes + writes.size_bytes > room_bytes:
+                raise _too_large(before, room_bytes, is_rewrite=after.storage != before.storage)
             yield _YIELD
         for _ in writes.write():
             yield _YIELD
@@ -424,12 +436,20 @@ def rewrite_rows(
 
     `transform` is part of the statement, and runs as the current role. Everything else runs as the table's owner.
     The functions that it calls use the catalog `visible`, in which the table still has all its former rows.
+    A rewrite job replaces the storage id, so the caller must read the table's record again.
     """
+    if environment.copier is not None:
+        _begin_scan(environment, before)
+        environment.draft.put(after)  # No other transaction may change the record while the snapshot advances.
+        after = msgspec.structs.replace(after, storage=(yield from environment.copier.prepare(before, after)))
+        environment.draft.put(after)
+        if transform is None:  # Only `insert_many` finds duplicates among the rows of earlier batches.
+            before, transform = msgspec.structs.replace(before, columns=after.columns), list
     enforced = tuple([each for each in after.constraints if each.kind != "c" or each.validated])
     columns = tuple([msgspec.structs.replace(each, generated=False) for each in after.columns])  # Keep their values.
     writer = table_writer(environment, msgspec.structs.replace(after, constraints=enforced, columns=columns))
     role = environment.context.role_oid
-    return as_owner(environment, after, _rewrite_rows(environment, before, after, writer, transform, role, visible))
+    yield from as_owner(environment, after, _rewrite_rows(environment, before, after, writer, transform, role, visible))
 
 
 def _rewrite_rows(
@@ -442,7 +462,8 @@ def _rewrite_rows(
     visible: Catalog | None,
 ) -> Work:
     transaction, context = environment.transaction, environment.context
-    if table_bytes(transaction.store, transaction.snapshot, before) > (room_bytes := environment.room_bytes()):
+    copier, room_bytes = environment.copier, environment.room_bytes()
+    if copier is None and table_bytes(transaction.store, transaction.snapshot, before) > room_bytes:
         raise _too_large(before, room_bytes, is_rewrite=True)
     if transform is None:
         # If two rows collide in a secondary unique index, one of them is read again. Such rows can exist if that index
@@ -458,19 +479,23 @@ def _rewrite_rows(
         return
     width = len(after.columns)
     places = [column.number - 1 for column in after.columns if column.not_null and not column.dropped]
-    for chunk in table_rows(environment, before):
+    decode = table_decoder(before.columns)
+    chunks = copier.chunks(before, after) if copier else zip(repeat(transaction), _stored_rows(environment, before))
+    for target, pairs in chunks:
         with context.acting_as(role), environment.draft.showing(visible or environment.draft.catalog):
-            rows = [transform(row) for _, row in chunk]
+            rows = [transform(decode(value)) for _, value in pairs]
         for row in rows:
             row.extend([None] * (width - len(row)))
         null = _first_null(rows, places)
         try:
             with context.settings_undone():  # The owner's functions must not change what `transform` calls next.
-                writer.insert_many(transaction, rows if null is None else rows[: null[0]], context, MOVED)
+                writer.insert_many(target, rows if null is None else rows[: null[0]], context, MOVED)
         except SqlError as error:
             raise while_rewriting(error, after) from None
         if null is not None:
             raise contains_null(environment, after, after.columns[null[1]])
+        if transaction.buffer.bytes > room_bytes:
+            raise _too_large(before, room_bytes, is_rewrite=True)
         yield _YIELD
     for index in environment.draft.catalog.indexes_of(after):
         yield from check_distinct(environment, after, index)
