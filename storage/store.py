@@ -18,7 +18,7 @@ from typing import Any, Protocol
 
 from storage.pushdown import Pushdown
 
-NEWEST = 1 << 63
+NEWEST = (1 << 63) - 1
 """A snapshot that is later than every commit."""
 
 

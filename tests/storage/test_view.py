@@ -28,6 +28,7 @@ from storage.encoding import keys
 from storage.encoding.versions import inverted
 from storage.mvcc.catalog_history import CATALOG_PREFIX
 from storage.mvcc.store import VersionedStore
+from storage.store import NEWEST
 from storage.view import META_KEY, StorageView
 from tests.storage.replaying import replay
 
@@ -412,4 +413,13 @@ def test_a_view_that_failed_to_write_never_goes_on_without_those_events(
             use()
     view = StorageView(tmp_path)
     assert view.frontier.position == 1
+    view.close()
+
+
+def test_the_newest_version_can_be_read_from_disk(tmp_path: Path) -> None:
+    view = StorageView(tmp_path)
+    view.apply([event(1, [(KEYS[0], b"row", 0)])])
+    view.close()
+    view = StorageView(tmp_path)
+    assert [view.store.get(key, NEWEST) for key in KEYS[:2]] == [b"row", None]
     view.close()
