@@ -98,8 +98,8 @@ class TableSizes:
 
     def count_all_rows(self, catalogs: Catalogs) -> None:
         """Initialize the row counts of a storage view created by a release without them."""
-        for table in catalogs.tables():
-            self._row_counts.set(table.storage, self.count_rows(table.storage))
+        for storage in (*[table.storage for table in catalogs.tables()], *catalogs.first.database.reserved_storage):
+            self._row_counts.set(storage, self.count_rows(storage))
         batch = WriteBatch(raw_mode=True)
         for key, value in self._row_counts.take_records():
             batch.put(key, value)

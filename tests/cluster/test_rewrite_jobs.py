@@ -14,7 +14,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.frontend.stream.test_statement_order import Connection, new_database
+from tests.frontend.stream.test_statement_order import SLOT, Connection, new_database, sent
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.release, pytest.mark.timeout(900), pytest.mark.xdist_g
 ROWS = 1200
 TABLE = "create table t (id int primary key, n int check (n >= 0), s text)"
 GATE = """create table opened (); create function gate(id int) returns timestamptz language plpgsql as $$ begin
-    while id = 1000 and not exists (select from opened) loop perform pg_sleep(0.2); end loop;
+    while id = 1100 and not exists (select from opened) loop perform pg_sleep(0.2); end loop;
     return clock_timestamp(); end $$; alter table t add at int, add began int"""
 GATED = "alter table t alter at type timestamptz using gate(id), alter began type timestamptz using now()"
 HAS_PROGRESS = "select job_id from sys.jobs where status = 'processing' and details ~ '^[1-9].* of '"
@@ -48,7 +48,7 @@ SCRIPTS = {
         "create function f() returns text language plpgsql as 'begin return current_user || to_timestamp(0); end'",
         "*alter table t add who text default f()",
         "create function spy() returns int language plpgsql as 'begin return (select id from child); end'",
-        "*alter table t add secret int default spy()",
+        "*alter table t alter n type int using case when id = 1200 then spy() end",
     ),
     "indexes": (
         "create table t (id int, n int, s text)",
@@ -65,10 +65,10 @@ SCRIPTS = {
         "*vacuum full t",
     ),
     "partitions": (
-        f"{TABLE} partition by range (id); create table a partition of t for values from (0) to (600); "
+        f"{TABLE} partition by range (id); create table a partition of t for values from (0) to (700); "
         "create table b partition of t default",
         "*alter table t alter n type numeric using n / 2.0, add r serial",
-        "*alter table t alter n type int using abs(1 / (id - 1199))",
+        "*alter table t alter n type int using abs(1 / (id - 699))",
         "*create index on t (s)",
         "*alter table t add unique (s, id)",
     ),
@@ -80,7 +80,7 @@ def gateways() -> Iterator[dict[str, Server]]:
     first = Server(transaction_bytes_max="400000", range_bytes_max="4000000")
     cluster = first.become_gateway()
     with first, cluster.new_gateway() as second:
-        yield {each.settings["name"]: each for each in (first, second)}
+        yield {"g0": first, "g1": second}
 
 
 @pytest.fixture
@@ -128,7 +128,7 @@ def test_results_and_errors_are_those_of_postgresql(db: Connection, oracle: Orac
 
 def test_streams_get_no_rows_and_old_snapshots_keep_theirs(gateways: dict[str, Server], db: Connection) -> None:
     fill(db, f"{TABLE}; create publication p for all tables")
-    db.execute("select pg_create_logical_replication_slot('s', 'test_decoding', true)")
+    db.execute(SLOT)
     with gateways["g0"].connect(dbname=db.info.dbname) as old:
         old.execute("begin isolation level repeatable read; select 1")
         db.execute("alter table t alter n type bigint using n * 2", prepare=True)
@@ -136,9 +136,7 @@ def test_streams_get_no_rows_and_old_snapshots_keep_theirs(gateways: dict[str, S
         with pytest.raises(psycopg.errors.SerializationFailure):
             old.execute("insert into t values (0); commit")
     db.execute("delete from t where n = 2")
-    changes = db.execute("select data from pg_logical_slot_get_changes('s', null, null) where data like 'table%'")
-    assert changes.fetchall() == [("table public.t: DELETE: id[integer]:1",)]
-    db.execute("select pg_drop_replication_slot('s')")
+    assert [change[:10] for change in sent(db)] == ["B", "D t K(id=1", "C"]
 
 
 @pytest.mark.parametrize("end", ["commit", "cancel the statement", "cancel the job"])
@@ -150,6 +148,7 @@ def test_a_writer_waits_for_the_job(gateways: dict[str, Server], db: Connection,
         first_row(db, HAS_PROGRESS)
         written = pool.submit(writer.execute, "update t set n = 0 where id = 1")
         first_row(db, "select 1 from pg_stat_activity where wait_event_type = 'Lock'")
+        db.execute(f"comment on database postgres is '{end}'")  # The job writes the same catalog record.
         if end == "commit":
             db.execute("insert into opened default values")
         else:
@@ -160,6 +159,8 @@ def test_a_writer_waits_for_the_job(gateways: dict[str, Server], db: Connection,
     (status,) = first_row(db, "select status from sys.jobs where status <> 'processing'")
     expected = ("completed", 0, ROWS) if end == "commit" else ("cancelled", 0, 0)
     assert (status, *first_row(db, "select min(n), count(at) from t")) == expected
+    comment = "select shobj_description(oid, 'pg_database') from pg_database where datname = 'postgres'"
+    assert first_row(db, comment) == (end,)
 
 
 @pytest.mark.parametrize("changed_id", [1, ROWS])

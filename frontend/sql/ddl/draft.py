@@ -482,11 +482,11 @@ class CatalogDraft:
     @contextmanager
     def showing(self, earlier: Catalog) -> Iterator[None]:
         """Let the routines that run in the block see an earlier `catalog` of this statement. They cannot run DDL."""
-        current, self.catalog = self.catalog, earlier
+        mark, self.catalog = self.mark(), earlier
         try:
             yield
         finally:
-            self.catalog = current
+            self.restore(mark)  # A VOLATILE function may have called `move`.
 
     def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""
