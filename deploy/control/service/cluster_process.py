@@ -186,7 +186,7 @@ def _note_history(node: Node) -> None:
 
 
 def _note_archive(node: Node) -> None:
-    if node.archiver is not None and node.view is not None:
+    if node.archiver is not None:
         state, directory = node.archiver.state, Path(node.config.node.data_directory).parent
         lags = state.position < node.journal.position if node.stopped.is_set() else bool(state.error)
         if lags != (directory / ARCHIVE_LAG_NAME).exists():
@@ -366,6 +366,8 @@ class _ClusterProcess:
     async def _end_demand(self) -> None:
         node = self._node
         if node.sql is not None:
+            if node.member is None:  # it can measure the databases only while the storage nodes run
+                await node.sql.usage_saver.save()
             await node.sql.commit_local_state()
         if self._has_peers:
             is_replicated = await wait_for_members(node.journal)
@@ -391,11 +393,9 @@ class _ClusterProcess:
         """Return the time until work is due. A node whose peers have left remembers what it knew before."""
         node, now = self._node, time.monotonic()
         is_led = node.journal.leader_name not in (None, node.journal.name)
+        is_led &= node.member is not None or self._demand != "none"  # a gateway is slow to notice that all have left
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
-            due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
-            # A gateway loses the job lease when the members go to sleep, which may be before it notices that.
-            may_forget = node.member is not None or self._demand != "none"
-            self._due_at = due_at if may_forget else min(due_at, self._due_at)
+            self._due_at = now + min(node.work_due_seconds(), self._streams.due_seconds())
         return max(self._due_at - now, 0.0)
 
     def _stop(self) -> None:
