@@ -9,7 +9,7 @@ write. Only the new rows bypass it. They go to a storage id that no table has un
 
 A crash releases the locks. The next session therefore reads the copied rows again, and continues after them only if
 they have the recorded digest. Every transaction here writes the job's `Rewrite` record, so none can commit after the
-job has been canceled, or beside that of another node.
+job has been canceled, or concurrently with that of another node.
 """
 
 from __future__ import annotations
