@@ -11,6 +11,8 @@ from frontend.errors import SqlError
 class TransactionTooLarge(SqlError):
     """An error that smaller transactions might avoid."""
 
+    sqlstate = "54000"
+
 
 @contextmanager
 def disk_errors() -> Iterator[None]:

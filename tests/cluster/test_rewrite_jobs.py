@@ -16,7 +16,7 @@ import pytest
 
 from tests.frontend.stream.test_statement_order import SLOT, Connection, new_database, sent
 from tests.oracle import Oracle
-from tests.server import Server
+from tests.server import ScaleOut, Server
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900), pytest.mark.xdist_group("rewrite_jobs")]
 
@@ -77,15 +77,13 @@ SCRIPTS = {
 
 @pytest.fixture(scope="module")
 def gateways() -> Iterator[dict[str, Server]]:
-    first = Server(transaction_bytes_max="400000", range_bytes_max="4000000")
-    cluster = first.become_gateway()
-    with first, cluster.new_gateway() as second:
-        yield {"g0": first, "g1": second}
+    with ScaleOut(gateways=2, transaction_bytes_max="400000") as cluster:
+        yield dict(zip(("g1", "g2"), cluster.gateways, strict=True))
 
 
 @pytest.fixture
 def db(gateways: dict[str, Server]) -> Iterator[Connection]:
-    with new_database(gateways["g0"].dsn) as connection:
+    with new_database(gateways["g1"].dsn) as connection:
         yield connection
 
 
@@ -129,7 +127,7 @@ def test_results_and_errors_are_those_of_postgresql(db: Connection, oracle: Orac
 def test_streams_get_no_rows_and_old_snapshots_keep_theirs(gateways: dict[str, Server], db: Connection) -> None:
     fill(db, f"{TABLE}; create publication p for all tables")
     db.execute(SLOT)
-    with gateways["g0"].connect(dbname=db.info.dbname) as old:
+    with gateways["g1"].connect(dbname=db.info.dbname) as old:
         old.execute("begin isolation level repeatable read; select 1")
         db.execute("alter table t alter n type bigint using n * 2", prepare=True)
         assert first_row(old, "select max(n) from t") == (ROWS,)
@@ -166,10 +164,10 @@ def test_a_writer_waits_for_the_job(gateways: dict[str, Server], db: Connection,
 @pytest.mark.parametrize("changed_id", [1, ROWS])
 def test_another_gateway_continues_after_a_kill(gateways: dict[str, Server], changed_id: int) -> None:
     name = f"killed_{changed_id}"
-    with gateways["g0"].connect() as db:
+    with gateways["g1"].connect() as db:
         db.execute(f"create database {name}")
-    with ThreadPoolExecutor(2) as pool, gateways["g0"].connect(dbname=name) as altering:
-        with gateways["g0"].connect(dbname=name) as db:
+    with ThreadPoolExecutor(2) as pool, gateways["g1"].connect(dbname=name) as altering:
+        with gateways["g1"].connect(dbname=name) as db:
             fill(db, f"{TABLE}; {GATE}")
             altered = pool.submit(altering.execute, GATED)
             (job,) = first_row(db, HAS_PROGRESS)
