@@ -7,9 +7,9 @@ from collections.abc import Callable
 from functools import partial
 
 from frontend.services.backend import Backend
+from frontend.services.patches import Patcher
 from frontend.transaction.commit_errors import NO_ROOM_FOR_RANGE
 from frontend.transaction.conflict_log import ConflictLog
-from frontend.transaction.patches import Patcher
 from frontend.transaction.proposals import build_chunks, build_header, build_proposal
 from frontend.transaction.transaction import Transaction
 from journal.event import FIRST_TABLE, Outcome, Proposal, Provenance, Verdict

@@ -13,6 +13,7 @@ import msgspec
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
 from deploy.control.service.isolation import command_environment, read_end
 from deploy.server.backup.missing_objects import Contents
+from deploy.server.backup.status_file import without_secrets
 from journal.durable_files import replace_file
 from journal.errors import BorealError
 
@@ -73,6 +74,8 @@ def data_option(store: ClusterStore, cluster: Cluster) -> str:
 async def run_command(store: ClusterStore, cluster: Cluster, *words: str, target: str = "") -> str:
     """Run a command that may use the backup at `target`, and return its output. Raise CommandFailed or OSError."""
     directory, writes = store.directory(cluster.identifier), bool(target) and words[0] != "check"
+    if store.isolation is not None:  # the broker opens the target for the tenant's process
+        words = tuple([word.replace(target, without_secrets(target)) for word in words])
     async with command_environment(store.isolation, directory, cluster.owner, target, writes=writes) as environment:
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "deploy.tools.cli.background", str(os.getpid()), *words),

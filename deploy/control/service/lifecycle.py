@@ -29,6 +29,7 @@ from deploy.control.service.stream_host import StreamHost
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.admin.api import ControlError, RetentionOrder, send_admin_request
 from deploy.server.backup.encryption import new_key
+from deploy.server.backup.status_file import without_secrets
 from frontend.errors import SqlError
 from journal.errors import BorealError
 
@@ -151,9 +152,8 @@ class Lifecycle:
                 if failure is not None and cluster.is_returning:
                     await self._store.save(replace(cluster, failure=failure))
                     raise ControlError("it has not been restored")
-                if (
-                    is_branch or source is None or self._address(cluster, source)
-                ):  # its journal may begin after the API call
+                # Its journal may begin after the API call.
+                if is_branch or source is None or self._address(cluster, source):
                     cluster = replace(cluster, recoverable_since=round(time.time(), 3))
                 if result.ranges is not None and (own := cluster.membership) is not None:
                     cluster = replace(cluster, ranges=result.ranges, membership=replace(own, is_ranged=True))
@@ -187,6 +187,7 @@ class Lifecycle:
         if source is None and not address:
             return CopyResult()
         origin = self._store.get(source.identifier) if source and source.timestamp_us is not None else None
+        archive = self._settings.archive_of(origin.backup_folder) if origin else ""
         own, ranges = cluster.membership, cluster.ranges
         isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
         secret_key = recipient = ""
@@ -204,7 +205,7 @@ class Lifecycle:
             secret_key,
             allows_ranges=own is not None,
             refusal=refusal,
-            archive=self._settings.archive_of(origin.backup_folder) if origin else "",
+            archive=archive if isolation is None else without_secrets(archive),
             share=(ranges.position, own.number % ranges.count, ranges.count) if own and ranges else None,
         )
         if isolation is not None:
@@ -212,9 +213,7 @@ class Lifecycle:
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.
         async with (
             self._supervisor.awake(source.identifier) if source else contextlib.nullcontext(),
-            command_environment(
-                isolation, directory, cluster.owner, address or order.archive, recipient
-            ) as environment,
+            command_environment(isolation, directory, cluster.owner, address or archive, recipient) as environment,
         ):
             process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "deploy.control.service.copy_process"),
