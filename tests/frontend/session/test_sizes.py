@@ -19,6 +19,7 @@ import pytest
 from journal.log.event_log import EventLog
 from journal.runtime.host import real_environment
 from storage.encoding import keys
+from storage.encoding.large_values import apply_patch, is_abridged
 from tests.server import Server
 from tests.tiers import needs_full_node, seeds
 
@@ -101,7 +102,8 @@ def test_sizes_equal_those_of_a_replay_into_a_dict(seed: int) -> None:
         live: dict[bytes, bytes] = {}
         expected = {}
         for event in log.read(1):
-            live.update([(key, stored) for key, stored, _ in event.writes])
+            for key, stored, _ in event.writes:
+                live[key] = apply_patch(stored, live[key]) if is_abridged(key, stored) else stored
             expected[event.position] = totals = Counter[bytes]()
             for key, stored in live.items():
                 totals[key[: keys.PREFIX_LENGTH]] += len(key) + len(stored) if stored else 0

@@ -18,7 +18,8 @@ export function stateOf({ status, regions, isAwake, health = "healthy", members 
   if (status !== "ACTIVE") return status.toLowerCase().replace("_", " ");
   if (!regions.some(({ isAvailable }) => isAvailable)) return "unavailable";
   if (health !== "healthy") return health;
-  if (members.some(({ role, state }) => ["full", "journal"].includes(role) && state === "not ready")) return "not ready";
+  const voters = members.filter(({ role }) => ["full", "journal"].includes(role));
+  if (voters.some(({ state }) => state === "not ready")) return "not ready";
   return isAwake ? "active" : "asleep";
 }
 
