@@ -30,7 +30,7 @@ def backup_events(target: EncryptingTarget, after: int, last: int, folder: Path)
     Raises:
         BackupError, CorruptData: A segment is missing, unreadable or damaged.
     """
-    failed = None
+    failed = earlier = None
     while after < last:
         chain = [each for each in chain_to(read_listing(target.items(EVENTS)).segments, last) if each.last > after]
         if not chain or chain[0].first > after + 1:
@@ -39,10 +39,10 @@ def backup_events(target: EncryptingTarget, after: int, last: int, folder: Path)
             with closing(prefetch_objects(target, [segment.name for segment in chain], folder)) as files:
                 for segment, file in zip(chain, files, strict=True):
                     with target.content(segment.name, file) as stream:
-                        for position, body in verified_bodies(segment, stream, f"{target}/{segment.name}"):
+                        for position, body in verified_bodies(segment, stream, f"{target}/{segment.name}", earlier):
                             if after < position <= last:
                                 yield decode_event(body, b"", b"")
-                    after = segment.last
+                    after, earlier = segment.last, segment
         except Missing:
             if chain == failed:
                 raise

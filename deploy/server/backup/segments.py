@@ -112,11 +112,14 @@ def _decompressed(stream: BinaryIO, name: str) -> Iterator[Record]:
         raise CorruptData(f"{name} is damaged: {error}") from error
 
 
-def verified_bodies(segment: Segment, stream: BinaryIO, name: str) -> Iterator[tuple[int, bytes]]:
+def verified_bodies(
+    segment: Segment, stream: BinaryIO, name: str, earlier: Segment | None = None
+) -> Iterator[tuple[int, bytes]]:
     """Yield (position, encoded body) for each event or event part of a backup segment.
 
     Raises:
-        CorruptData: The stream is damaged, or does not match the positions and hashes in the segment's name.
+        CorruptData: The stream is damaged, does not match the positions and hashes in the segment's name, or does not
+            continue the segment `earlier`, which it may overlap.
     """
     header, records = read_segment(stream, name)
     position, previous = header.next_position - 1, header.previous_hash
@@ -125,6 +128,10 @@ def verified_bodies(segment: Segment, stream: BinaryIO, name: str) -> Iterator[t
         for own, body in bodies_of(name, record):
             if chain_hash(previous, body) != own:
                 raise CorruptData(f"{name} at offset {record.offset}: hash chain broken after position {position}")
+            if earlier is not None and position == earlier.last:
+                if short_hash(previous) != earlier.after:
+                    raise CorruptData(f"{name} does not continue {earlier.name}: they are from different databases")
+                earlier = None
             yield position + 1, body
             previous = own
             position += record.kind == KIND_EVENTS

@@ -26,12 +26,16 @@ from deploy.server.backup import archiver, create, encryption, prune
 from deploy.server.backup.archiver import Archiver
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
+from deploy.server.backup.journal_reader import JournalReader
 from deploy.server.backup.listing import EVENTS, FILES, Base, segment_stem
 from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.prune import expire, expire_erased, predates_erasure, read_backup, verify
+from deploy.server.backup.replay import backup_events
+from deploy.server.backup.segments import next_segment, segment_bytes
 from deploy.server.backup.target import BackupError, BrokeredTarget, DirectoryTarget, OtherHistory, open_target
 from deploy.server.config import Config
 from deploy.server.debug.node_state import shown_settings
+from journal.errors import CorruptData
 from tests.bucket import bucket
 from tests.deploy.control.fleet.fleets import until
 from tests.deploy.server.backup.test_backup import Ended, Ending, opened, restored, silent
@@ -208,6 +212,21 @@ def test_another_history_in_the_target_is_noticed_and_left_alone(server: Server,
         with pytest.raises(OtherHistory):
             attempt()
     assert target.items("") == before
+
+
+def test_a_replay_does_not_continue_with_the_events_of_another_database(server: Server, tmp_path: Path) -> None:
+    with Server() as other:
+        commit(other, "CREATE TABLE t ()")
+        BackupWriter(target := opened(tmp_path / "mixed"), other.data).advance_to_now()
+    [foreign] = read_backup(target).segments
+    reader = JournalReader(server.data)
+    while (last := commit(server)) <= foreign.last:
+        pass
+    BackupWriter(opened(tmp_path / "own"), server.data).advance_to_now()  # waits for the journal's files
+    assert (found := next_segment(reader, begin := reader.boundary_before(foreign.last + 1)))
+    target.put_checked(segment_stem(found[0]), "", segment_bytes(reader, begin, found[1]))
+    with pytest.raises(CorruptData, match="different databases"):
+        list(backup_events(target, 0, last, tmp_path))
 
 
 def test_a_forked_worker_holds_up_no_archive_thread(
