@@ -57,8 +57,9 @@ def test_one_account_takes_all_that_it_can(tmp_path: Path) -> None:
             stack.callback(session.close)
             session.execute("SELECT pg_advisory_lock(%s)", [number])
         sessions[0].execute("CREATE TABLE t (v bytea)")
-        pinning = stack.enter_context(contextlib.closing(connect(host, key, clusters[0])))
-        pinning.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")  # or old messages would be given up
+        for number in HOSTS:  # or old messages would be given up, and the disks would fill at different rates
+            pinning = stack.enter_context(contextlib.closing(connect(fleet.services[number], key, clusters[0])))
+            pinning.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")
         done, outcomes = threading.Event(), list[str]()
 
         def repeat(call: Callable[[], object]) -> None:
