@@ -39,7 +39,7 @@ from deploy.control.service.tables import Changes, Tables
 from deploy.control.service.wake_file import ARCHIVE_LAG_NAME, read_erasure, read_position
 from deploy.server.admin.api import await_commits, commit_nothing
 from deploy.server.backup.encryption import EncryptingTarget
-from deploy.server.backup.listing import chain_to, read_listing
+from deploy.server.backup.listing import reaches_by_range, read_listing
 from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read_contents
 from deploy.server.backup.target import BackupError, open_target
 from journal.errors import BorealError
@@ -138,10 +138,7 @@ class SingleScope:
 
 
 def _reaches(position: int, target: EncryptingTarget) -> bool:
-    """Check whether a backup has a base snapshot by range, and all events from there to a position."""
-    listing = read_listing(target.items(""))
-    chain = chain_to(listing.segments, position)
-    return bool(chain) and any(base.is_by_range and base.oldest >= chain[0].first - 1 for base in listing.bases)
+    return reaches_by_range(read_listing(target.items("")), position)
 
 
 class _Job(NamedTuple):

@@ -24,7 +24,7 @@ from deploy.server.admin.api import ControlError, await_commits, borrow_checkpoi
 from deploy.server.backup.branch import create_branch
 from deploy.server.backup.create import BackupWriter, require_mark
 from deploy.server.backup.encryption import EncryptingTarget, parse_identities
-from deploy.server.backup.listing import EVENTS, read_listing
+from deploy.server.backup.listing import reaches_by_range, read_listing
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.restore import restore, restore_base_only
 from deploy.server.backup.shares import restore_member, restore_share
@@ -99,12 +99,15 @@ def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
     erased_us = max(read_erasure(source.parent), load_finished(source).finished_us)
     if order.timestamp_us is not None and order.timestamp_us < erased_us:
         raise Unreachable("the source's history up to that time has been erased")
+    # A cluster that has just been converted, restored or branched is still taking its first base snapshot by range.
+    needs_base = order.timestamp_us is None and read_control_file(source).is_partial
     for _ in range(UPLOAD_SECONDS_MAX):
-        newest = max(read_listing(archive.items(EVENTS)).segments, key=lambda each: each.last, default=None)
-        if newest is not None and newest.last >= position:
+        listing = read_listing(archive.items(""))
+        newest = max(listing.segments, key=lambda each: each.last, default=None)
+        if newest and newest.last >= position and (not needs_base or reaches_by_range(listing, newest.last)):
             return RestorePoint(commit_ts=min(order.timestamp_us or newest.commit_ts, newest.commit_ts))
         time.sleep(1)
-    raise ControlError("the source's archive lacks its latest commits")
+    raise ControlError("the source's archive lacks its latest commits or a base snapshot")
 
 
 def _copy_member(order: CopyOrder, config: Config) -> None:

@@ -200,6 +200,13 @@ def chain_to(segments: Sequence[Segment], position: int) -> list[Segment]:
         position = best.first - 1
 
 
+def reaches_by_range(listing: Listing, position: int) -> bool:
+    """Check whether a backup has a base snapshot by range, and all events from there to a position."""
+    chain = chain_to(listing.segments, position)
+    bases = [base for base in listing.bases if base.is_by_range and base.position <= position]
+    return bool(chain) and any(base.oldest >= chain[0].first - 1 for base in bases)
+
+
 def superfluous(segments: Iterable[Segment]) -> list[Segment]:
     """Return the segments that are fully contained in another segment."""
     found = []
