@@ -295,7 +295,11 @@ class AdminHandlers:
 
 async def _await_commits(replica: Replica) -> str:
     """Wait until the member has applied every acknowledged commit. Return "", or why it cannot know."""
-    refusal = await result_of(replica.reads.barrier)
+    deadline = time.monotonic() + 2 * SECONDS_MAX
+    while (refusal := await result_of(replica.reads.barrier)) is not None:
+        if replica.leader_name is None or time.monotonic() > deadline:
+            break
+        await asyncio.sleep(0.2)  # catching up can take longer than one barrier waits
     return "" if refusal is None else f"this member may lack recent commits: {refusal.reason}; check `boreal status`"
 
 
