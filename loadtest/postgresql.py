@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pwd
+import select
 import shutil
 import signal
 import subprocess
@@ -152,8 +153,10 @@ class PostgresServer:
         assert self.process is not None
         # Each backend has a process group of its own.
         for place in [*process_tree(self.process.pid)]:
-            with contextlib.suppress(ProcessLookupError):  # the process has just exited
-                os.kill(int(place.name), signal.SIGKILL)
+            # The process may have just exited. One that is writing exits late, and a restart would be refused.
+            with contextlib.suppress(ProcessLookupError), open(os.pidfd_open(int(place.name)), "rb") as process:
+                signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
+                select.select([process], [], [], 60)
         self.process.wait(30)
 
     def start(self) -> None:
