@@ -145,7 +145,7 @@ WRONG_VALUES = {
     "joining": "perhaps",
     "kms_key": 7,
     "archive": 7,
-    "archive_encrypt_to": [7],
+    "archive_encrypt_to": 7,
     "archive_keep_days": -1,
     "kms_check_seconds": 0,
     "kms_grace_seconds": -1,
