@@ -181,9 +181,9 @@ def _method(results: Results) -> Iterator[str]:
     )
     yield _paragraph(
         "The clients run on the same machine and share its cores with the servers, over loopback TCP. Durability is on "
-        "in both systems: a commit is on disk before the client gets the reply. All data sets fit in memory. A Boreal "
-        "node runs most of its work on one core, while PostgreSQL has a process per client, so expect lower ratios for "
-        "concurrent clients on a machine with more cores."
+        "in both systems: a commit is on disk before the client gets the reply. All data sets but one fit in memory. "
+        "A Boreal node runs most of its work on one core, while PostgreSQL has a process per client, so expect lower "
+        "ratios for concurrent clients on a machine with more cores."
     )
     yield _paragraph(
         f"Each measurement has {results.sizes.rounds} rounds that alternate between the servers. Background work of "
