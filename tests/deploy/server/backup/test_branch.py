@@ -21,7 +21,7 @@ from click.testing import CliRunner
 
 from boreal.testing import Node, NodeError
 from deploy.server import config as configuration
-from deploy.server.admin.api import ControlError, ErasureOrder, send_erasure_request
+from deploy.server.admin.api import ControlError, ErasureOrder, await_commits, send_erasure_request
 from deploy.server.backup.branch import Branched, create_branch
 from deploy.server.backup.journal_reader import JournalReader
 from deploy.server.config import Config
@@ -233,6 +233,8 @@ def test_a_branch_of_a_follower_founds_a_cluster(tmp_path: Path) -> None:
             branch(old.data("n3"), tmp_path)
         old.kill(leader)
         old.kill("n3")
+        with pytest.raises(ControlError):  # until its read lease ends, the follower knows that it has every commit
+            wait_until(lambda: await_commits(old.data(follower)))
         with pytest.raises(ControlError, match="may lack recent commits"):
             branch(old.data(follower), tmp_path)
         old.kill(follower)
