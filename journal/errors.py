@@ -14,6 +14,8 @@ There is no third category: any error that is not a deterministic result stops t
 
 from __future__ import annotations
 
+import logging
+
 EXTRAS_HINT = "In Boreal's source directory, run `pipx install --force '.[all]'` or `pip install '.[all]'`."
 """What to do about an optional dependency that is missing."""
 
@@ -63,3 +65,8 @@ class LinuxOnly(BorealError):
 
     sqlstate = "0A000"
     next_step = "Run Boreal in a Linux container or virtual machine."
+
+
+def stop_log_level(error: BaseException) -> int:
+    """Return the level at which to log an error that stops a node. The removal of a member is no failure."""
+    return logging.WARNING if isinstance(error, MemberRemoved) else logging.CRITICAL

@@ -151,8 +151,8 @@ class Switches:
         column_pages: keep the columns that full scans read in pages, with the same rule. The transaction has not
             written the table.
         wide_columns: those pages also keep columns of long values. The table has at most half of the cache.
-        large_values: a large value is stored apart from its row, and an update does not journal it again. The row keeps
-            its key, and the value has the same bytes as at the transaction's snapshot.
+        large_values: an update does not journal or store a large value again. The row keeps its key, and the value
+            has the same bytes as at the transaction's snapshot.
         batched_reads: read the rows of several index entries in key order with one iterator. No large transaction is
             being applied, and the snapshot is recent. A stateless gateway also computes a batch of rows ahead and
             fetches what they need in one round trip, unless a volatile function could show the changed order. Its scans

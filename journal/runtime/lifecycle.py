@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
 
-from journal.errors import NodeFatal, RestartWanted
+from journal.errors import MemberRemoved, NodeFatal, RestartWanted
 from journal.pacing import BackgroundPacer
 
 logger = logging.getLogger(__name__)
@@ -89,6 +89,8 @@ class Lifetime:
             return
         if isinstance(error, RestartWanted):
             logger.info("restarting the node: %s", error)
+        elif isinstance(error, MemberRemoved):
+            logger.info("stopping the journal: %s", error)
         else:
             logger.critical("stopping the journal: %s", error, exc_info=error)
         self.failed.set_result(error)

@@ -459,13 +459,11 @@ WORKLOADS: dict[str, Workload] = {
     "column_pages": TPCH[6],
     "wide_columns": sql("? over 2,000 documents", "SELECT count(*) FROM event WHERE doc ? 'coupon'", _EVENTS),
     "large_values": script(
-        "update of an integer in one of 200 rows of 50 kB, and its sum",
-        "UPDATE attachment SET n = n + 1 WHERE id = 1",
-        "SELECT sum(n) FROM attachment",
-    )._replace(
-        setup="CREATE TABLE attachment (id int PRIMARY KEY, n int, body text); "
-        "INSERT INTO attachment SELECT i, 0, repeat(md5(i::text), 1600) FROM generate_series(1, 200) i"
-    ),
+        "insert a row of 50 kB, and update its integer 200 times; a member, a gateway, a storage node",
+        "CREATE TABLE attachment (id int PRIMARY KEY, n int, body text)",
+        "INSERT INTO attachment SELECT 1, 0, string_agg(md5(i::text), '') FROM generate_series(1, 1600) i",
+        *["UPDATE attachment SET n = n + 1 WHERE id = 1"] * 200,
+    )._replace(measure="bytes that the member sends", cluster=(1, 1)),
     "batched_reads": APPLICATIONS["orders of a week"],
     "storage_pushdown": sql(
         "20 of 100,000 rows without an index, at a gateway; all nodes together",

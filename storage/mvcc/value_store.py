@@ -7,7 +7,8 @@
 
 A value has the suffix of the first version that refers to it, and never changes or moves. A stub inherits references
 only from the version directly before it. A value is therefore garbage as soon as a collected version refers to it and
-the next version does not. Values are written before their stubs, and a replay writes the same ones again.
+the next version does not. Values are written before their stubs, and a replay writes the same ones again. No
+setting may affect that: a crash can leave values without their stubs, and only a stub leads to their removal.
 """
 
 from __future__ import annotations
@@ -32,7 +33,6 @@ from storage.encoding.large_values import (
 )
 from storage.encoding.versions import LIMITED, VALUES_PREFIX, DamagedView, inverted, newest_version, write_batch
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW, StagedLayer
-from storage.optimizations import ENABLED
 from storage.store import Scan
 
 SEPARATE_BYTES_MIN = 16 << 10
@@ -100,7 +100,7 @@ class ValueWriter:
         """
         if is_abridged(key, value):
             return self._store_patch(key, value, commit_ts)
-        if len(value) < SEPARATE_BYTES_MIN or not is_row_key(key) or not ENABLED.large_values:
+        if len(value) < SEPARATE_BYTES_MIN or not is_row_key(key):
             return value
         values, suffix = values_of(value), inverted(commit_ts)
         places = [place for place, each in enumerate(values) if len(each) >= SEPARATE_BYTES_MIN]

@@ -656,6 +656,7 @@ def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
     cluster.send_admin_request(MemberOrder("remove", "n4"))
     assert exit_status(cluster, "n4") == EXIT_JOURNAL
     assert "was removed from the cluster" in cluster.log("n4").read_text()
+    assert "CRITICAL" not in cluster.log("n4").read_text()
     cluster.nodes = cluster.nodes[:3]
 
 

@@ -167,6 +167,9 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         is_forwarding = bool(process.moved)
     except BaseReceived:  # the next process installs the tables that another member has sent
         wake_at = time.time()
+    except MemberRemoved as error:
+        logger.info("the member has stopped: %s", error)
+        os._exit(1)
     except Exception as error:
         logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))
         if isinstance(error, KeyInaccessible):

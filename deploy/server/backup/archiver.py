@@ -184,16 +184,18 @@ class Archiver:
 
     def _step(self, is_last: bool) -> None:
         now, position, is_passive = time.time(), self._position(), not self._is_uploader()
-        writer, is_behind = self._writer, position > self.state.position
+        writer = self._writer
+        is_busy = position > self.state.position or (writer is not None and writer.has_written)
         if writer is None or writer.is_passive != is_passive:
             if (writer := self._open(is_passive)) is None:
                 return
-        elif self._is_awaited or time.monotonic() - writer.listed_at > (RELIST_SECONDS if is_behind else IDLE_SECONDS):
+        elif self._is_awaited or time.monotonic() - writer.listed_at > (RELIST_SECONDS if is_busy else IDLE_SECONDS):
             self._is_awaited = False
             writer.refresh()
         if not is_passive:
             writer.base_after_ns = self._base_after_ns
             if not is_last and writer.confirm_history():
+                writer.fill_gaps()
                 self._bases.poll(writer)
             if position and writer.newest is None:
                 writer.advance_to_now()

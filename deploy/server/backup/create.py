@@ -49,6 +49,7 @@ from deploy.server.backup.listing import (
     begun_ns,
     chain_to,
     exact_time,
+    gaps,
     group_of,
     read_listing,
     segment_stem,
@@ -63,6 +64,7 @@ from deploy.server.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.server.backup.target import BackupError, Item, Missing, OtherHistory, OtherRecipients, Removed, Unreachable
 from deploy.server.backup.threads import paced
 from deploy.server.keys.directory import kms_key_of
+from journal.errors import CorruptData
 from journal.log.event_records import bodies_of
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
@@ -113,6 +115,7 @@ class BackupWriter:
         is_readable: The target is not encrypted, or has its key wrapped by a KMS.
         base_after_ns: A base snapshot is due unless one was begun after this Unix time.
         copied_range_count: The progress of a base snapshot by range.
+        has_written: It has written a segment since it last listed the target.
 
     Raises:
         BackupError: The target contains other data, or the directory has no journal.
@@ -125,6 +128,7 @@ class BackupWriter:
         self._intact: set[str] = set()
         self._confirmed: Segment | None = None
         self._is_partial = False
+        self._gaps: list[tuple[int, int]] = []
         self.target = target
         self.directory = directory
         self._reader = JournalReader(directory)
@@ -236,7 +240,24 @@ class BackupWriter:
             self._merge()
             if segment.byte_count < BYTES_MAX:
                 break
+        if place is not None:
+            self.fill_gaps()
         return count
+
+    def fill_gaps(self) -> None:
+        """Write again the events that the target has lost between two segments, if the journal still has them.
+
+        The caller must have confirmed that both have the same history. Raises BackupError.
+        """
+        found, self._gaps = self._gaps, []
+        for first, last in found:
+            try:
+                if first >= self._reader.first_position():
+                    self._put_through(self._reader.boundary_before(first), last)
+                    self._tidy()
+                    logger.warning("%s lacked the events %d to %d, which were written again", self.target, first, last)
+            except (Removed, CorruptData) as error:  # a base snapshot makes the later events restorable
+                logger.warning("%s lacks the events %d to %d: %s", self.target, first, last, error)
 
     def advance_to_now(self) -> int:
         """Back up everything that is committed now and return the number of events written.
@@ -286,7 +307,8 @@ class BackupWriter:
         self._require_one_history()
         self.kms_keys = target.kms_keys() if kms_key_of(self.directory) else ()
         self.is_readable = bool(self.kms_keys) or not target.recipients
-        self.listed_at = time.monotonic()
+        self.listed_at, self.has_written = time.monotonic(), False
+        self._gaps = gaps(self.listing.segments)
         if not self.is_passive:
             self._tidy()
 
@@ -383,6 +405,7 @@ class BackupWriter:
                 raise
             return
         self._intact.add(name)
+        self.has_written = True
         segment = segment._replace(name=name)
         self.listing.segments[:] = [each for each in self.listing.segments if each.name != segment.name] + [segment]
 
@@ -409,14 +432,16 @@ class BackupWriter:
         self.refresh()
         place = self._reader.boundary_before(self._reader.first_position())
         older = [segment for segment in self.listing.segments if segment.first <= place.position]
-        last = max([segment.last for segment in older], default=0)
+        self._put_through(place, max([segment.last for segment in older], default=0))
+        return older
+
+    def _put_through(self, place: RecordBoundary, last: int) -> None:
         while place.position < last:
             found = next_segment(self._reader, place)
             if found is None:
                 raise BackupError(f"the journal of {self.directory} has not reached position {last}")
             self._put(found[0], place, found[1])
             place = found[1]
-        return older
 
     def _tidy(self) -> None:
         """Delete segments that are contained in others, including those left by an interrupted backup."""

@@ -200,6 +200,12 @@ def chain_to(segments: Sequence[Segment], position: int) -> list[Segment]:
         position = best.first - 1
 
 
+def gaps(segments: Sequence[Segment]) -> list[tuple[int, int]]:
+    """Return the (first, last) positions of each run of events that is missing between sorted segments."""
+    pairs = zip(accumulate([segment.last for segment in segments], max), segments[1:], strict=False)
+    return [(reach + 1, segment.first - 1) for reach, segment in pairs if segment.first > reach + 1]
+
+
 def reaches_by_range(listing: Listing, position: int) -> bool:
     """Check whether a backup has a base snapshot by range, and all events from there to a position."""
     chain = chain_to(listing.segments, position)

@@ -76,6 +76,16 @@ def spans(listing: Listing) -> list[Span]:
     return found
 
 
+def describe_unrestorable_end(listing: Listing) -> str:
+    """Return a message if the backup's newest transactions cannot be restored, or else ""."""
+    # A base snapshot may be a few seconds ahead of the segments.
+    ends = [each.last for each in listing.segments] or [each.position for each in listing.bases]
+    last, reached = max(ends, default=0), max([span.last for span in spans(listing)], default=0)
+    if reached == last:
+        return ""
+    return f"positions {reached + 1} to {last} cannot be restored, because events or a base snapshot are missing"
+
+
 def verify(target: EncryptingTarget, progress: Callable[[str, int, int], None]) -> Listing:
     """Verify the whole backup and return its listing.
 
@@ -105,6 +115,8 @@ def verify(target: EncryptingTarget, progress: Callable[[str, int, int], None]) 
             read_base(target, each, None, progress, proven)
     for earlier, later in pairwise(spans(listing)):
         raise CorruptData(f"{target} lacks events between positions {earlier.last} and {later.first}")
+    if problem := describe_unrestorable_end(listing):
+        raise CorruptData(f"{target}: {problem}")
     return listing
 
 

@@ -53,6 +53,8 @@ class Removed(BackupError):
 class Unreachable(BackupError):
     """The events that lead to the restore point are no longer in the backup."""
 
+    next_step = "`boreal data backup list TARGET` shows what can be restored."
+
 
 class BeforeFirstEvent(BackupError):
     """The database had no transaction yet at the restore point."""
@@ -137,7 +139,7 @@ class DirectoryTarget:
                 unfinished.unlink(missing_ok=True)
             fsync_directory(target.parent)
         except OSError as error:
-            raise BackupError(f"cannot write {target}: {error}") from error
+            raise BackupError(f"cannot write {target}: {error.strerror or error}") from error
 
     def get(self, name: str, file: Path) -> None:
         try:
@@ -145,7 +147,7 @@ class DirectoryTarget:
         except FileNotFoundError as error:
             raise Missing(f"{self._path / name} is missing") from error
         except OSError as error:
-            raise BackupError(f"cannot read {self._path / name}: {error}") from error
+            raise BackupError(f"cannot read {self._path / name}: {error.strerror or error}") from error
 
     def items(self, folder: str) -> list[Item]:
         found = []

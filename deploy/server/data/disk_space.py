@@ -79,6 +79,7 @@ class DiskSpace:
         self._is_shared = is_shared
         self._ballast = directory / BALLAST_NAME
         self._ballast_bytes = 0
+        self._is_ballast_growing = False
         self._samples: deque[tuple[float, int]] = deque(maxlen=round(TREND_SECONDS / SAMPLE_SECONDS))
         self.total_bytes, _, self.free_bytes = shutil.disk_usage(directory)
         self.reserve_bytes = default_reserve_bytes(self.total_bytes) if reserve_bytes is None else reserve_bytes
@@ -132,6 +133,8 @@ class DiskSpace:
 
     def measure(self, *, is_starting: bool = False) -> int:
         """Update and return `room_bytes`. Delete the ballast file if little else is free."""
+        if self._is_ballast_growing:  # the file takes the space before its size shows that
+            return self.room_bytes
         try:
             self.total_bytes, _, free = shutil.disk_usage(self._directory)
             self._ballast_bytes = self._ballast.stat().st_size if self._ballast.exists() else 0
@@ -199,7 +202,11 @@ class DiskSpace:
             spare_bytes = self.free_bytes - (self.reserve_bytes // 2 if is_quiet else 2 * self.reserve_bytes)
             size = min(min(data_bytes, spare_bytes) // BALLAST_BYTES_MIN * BALLAST_BYTES_MIN, most_bytes)
             if size > self._ballast_bytes:
-                await asyncio.to_thread(self._grow_ballast, size)
+                self._is_ballast_growing = True
+                try:
+                    await asyncio.to_thread(self._grow_ballast, size)
+                finally:
+                    self._is_ballast_growing = False
             await asyncio.sleep(CHECK_SECONDS)
 
     def _grow_ballast(self, size: int) -> None:

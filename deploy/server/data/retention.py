@@ -67,7 +67,7 @@ WINDOW_US_MIN = 40_000_000
 ARCHIVED_AGE_US = 86_400_000_000
 ARCHIVE_LOST_SECONDS = 600.0
 """A member whose archive has been unusable for this long creates a base snapshot again."""
-ARCHIVE = "the archive, which does not have them yet"
+ARCHIVE = "the archive, which does not have these events yet"
 SLOT = "a replication slot"
 RECENT = "recent transactions (conflict_window_seconds)"
 BASE_IN_USE = "a backup, `boreal data verify` or another member, which is reading the base snapshot"

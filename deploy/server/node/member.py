@@ -319,7 +319,7 @@ class Member(JournalPart):
         status.journal_percent = round(100 * self.retention.fill)
         if self.context.archiver is not None:
             state = self.context.archiver.state
-            status.archive_begins, status.archive_position = state.first, state.position
+            status.archive_begins, status.archive_position = state.first or None, state.position or None
             status.archive_error, status.archive_progress = state.error, state.progress
             status.archive_lag_seconds = round(self.context.archiver.lag_seconds)
         status.disk_ms = round(replica.driver.disk_seconds * 1000, 1)

@@ -91,7 +91,7 @@ from frontend.wire.auth.admission import Authenticator
 from frontend.wire.tls import ServerTls
 from journal.configuration import split_host
 from journal.environment import Environment, Network
-from journal.errors import BorealError, NodeFatal
+from journal.errors import BorealError, NodeFatal, stop_log_level
 from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica
 from journal.settings import AppliedBy
@@ -632,7 +632,7 @@ class Node:
                 "the node is stopping: %s; the next start rebuilds the storage view from the event log", error
             )
         elif status != EXIT_AGAIN:
-            logger.critical("the node is stopping: %s", error)
+            logger.log(stop_log_level(error), "the node is stopping: %s", error)
         self.stopped.set()
 
 

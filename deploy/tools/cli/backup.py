@@ -254,7 +254,7 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
 def list_backup(address: str, as_json: bool) -> None:
     """Show the time ranges that can be restored."""
     from deploy.server.backup.listing import exact_time
-    from deploy.server.backup.prune import encryption_state, read_backup, spans
+    from deploy.server.backup.prune import describe_unrestorable_end, encryption_state, read_backup, spans
 
     listing = read_backup(target := open_backup(address))
     found = spans(listing)
@@ -274,6 +274,8 @@ def list_backup(address: str, as_json: bool) -> None:
     for span in found:
         since = exact_time(span.since_us) if span.since_us else "the first transaction"
         click.echo(f"restorable from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})")
+    if problem := describe_unrestorable_end(listing):
+        click.echo(f"warning: {problem}")
     for base in listing.bases:
         kind = "base snapshot by range" if base.is_by_range else "base snapshot"
         click.echo(f"{kind} at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
@@ -302,7 +304,7 @@ def _show_encryption(listing: Listing) -> None:
 def verify_backup(address: str, key: Path | None) -> None:
     """Read the entire backup and verify its integrity.
 
-    If an object is damaged, the command names the first one and exits with status 1.
+    If an object is damaged or events are missing, the command says so and exits with status 1.
     """
     from deploy.server.backup.prune import verify
 

@@ -62,7 +62,7 @@ from deploy.tools.cli.status import stop as stop_command
 from deploy.tools.cli.stream import stream
 from deploy.tools.cli.undo import undo
 from deploy.tools.cli.usage import bill, usage
-from journal.errors import BorealError, NodeFatal
+from journal.errors import BorealError, NodeFatal, stop_log_level
 
 if TYPE_CHECKING:
     from deploy.server.node.server import Node
@@ -299,13 +299,13 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         if status == EXIT_AGAIN:
             await node.abandon()
         else:
-            logs.logger.critical("the node stopped: %s", explain(node.fatal))
+            logs.logger.log(stop_log_level(node.fatal), "the node stopped: %s", explain(node.fatal))
         return status
     notifier.notify("STOPPING=1")
     try:
         await node.stop()
     except NodeFatal as error:
-        logs.logger.critical("while stopping: %s", explain(error))
+        logs.logger.log(stop_log_level(error), "while stopping: %s", explain(error))
         return exit_status(error, is_member=config.node.is_member)
     return 0
 

@@ -25,6 +25,7 @@ from storage.encoding.large_values import MARK, apply_patch, make_patch
 from storage.encoding.rows import decode_stored, encode_row, other_encodings
 from storage.encoding.versions import ARCHIVE_PREFIX, VALUES_PREFIX, DamagedView, stored_under
 from storage.erasure import erase_view
+from storage.mvcc import value_store
 from storage.mvcc.garbage import dropped_record
 from storage.mvcc.logical_sizes import finish
 from storage.optimizations import ENABLED
@@ -71,7 +72,7 @@ def commit(view: StorageView, way: str) -> None:
         else:
             view.apply([event(position, writes)])
         if way == "inline":
-            patch.setattr(ENABLED, "large_values", False)
+            patch.setattr(value_store, "SEPARATE_BYTES_MIN", 1 << 30)  # as an earlier release stored it
             view.written_database()
 
 
@@ -150,6 +151,22 @@ def test_a_scan_has_bounded_batches_and_notices_expired_values(view: StorageView
     view.collect(21)
     with pytest.raises(ReadFailed, match="too old"):
         scan.fetch(10)
+
+
+@pytest.mark.parametrize(("was_on", "is_on"), [*product([False, True], repeat=2)])
+def test_a_replay_adopts_the_values_that_a_crash_has_left(
+    view: StorageView, monkeypatch: pytest.MonkeyPatch, was_on: bool, is_on: bool
+) -> None:
+    monkeypatch.setattr(ENABLED, "large_values", was_on)
+    interrupted = value_store.ValueWriter(view.written_database(), ())
+    for each in EVENTS:
+        interrupted.store_event(each)
+    assert count(view) == 4
+    monkeypatch.setattr(ENABLED, "large_values", is_on)
+    view.apply([*EVENTS, event(6, [(key, b"", WriteKind.DELETE) for key in KEYS])])
+    assert read(view, 5) == rows(5)
+    view.collect(61)
+    assert count(view) == 0
 
 
 def test_an_aborted_load_leaves_no_values(view: StorageView) -> None:

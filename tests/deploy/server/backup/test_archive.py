@@ -19,6 +19,7 @@ from typing import BinaryIO
 from unittest.mock import Mock
 
 import pytest
+from click.testing import CliRunner
 
 from deploy.server import confinement
 from deploy.server.admin.api import fetch_position
@@ -35,6 +36,7 @@ from deploy.server.backup.segments import next_segment, segment_bytes
 from deploy.server.backup.target import BackupError, BrokeredTarget, DirectoryTarget, OtherHistory, open_target
 from deploy.server.config import Config
 from deploy.server.debug.node_state import shown_settings
+from deploy.tools.cli.backup import list_backup
 from journal.errors import CorruptData
 from tests.bucket import bucket
 from tests.deploy.control.fleet.fleets import until
@@ -120,6 +122,50 @@ def test_a_wrongly_stored_segment_does_not_count(server: Server, tmp_path: Path,
     assert BackupWriter(opened(tmp_path), server.data, is_passive=True).newest == writer.newest
     BackupWriter(opened(tmp_path), server.data).advance_to_now()
     assert verify(opened(tmp_path), silent).segments[-1].last >= position
+
+
+@pytest.mark.parametrize("lost", [(0,), (1,), (1, 2), (1, 3), (0, 2)], ids=str)
+def test_lost_segments_are_reported_and_repaired(server: Server, tmp_path: Path, lost: tuple[int, ...]) -> None:
+    writer = BackupWriter(target := opened(tmp_path), server.data)
+    for _ in range(5):
+        writer.advance_to(position := commit(server))
+    target.remove([writer.listing.segments[each].name for each in lost])
+    with pytest.raises(CorruptData, match="cannot be restored"):
+        verify(target, silent)
+    assert "cannot be restored" in CliRunner().invoke(list_backup, [str(tmp_path)]).output
+    writer.refresh()
+    writer.advance()
+    writer.take_due_base()
+    writer.advance_to_now()
+    [span] = prune.spans(listing := verify(target, silent))
+    assert span.last >= position
+    assert (span.first > 1) == bool(listing.bases) == (0 in lost)
+
+
+def test_an_idle_node_repairs_an_archive_that_was_unmounted(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("mounted", "below"):
+        BackupWriter(opened(tmp_path / name), server.data).advance_to(commit(server))
+    (path := tmp_path / "archive").symlink_to("below")
+    config = Config.of(data_directory=str(server.data), archive=str(path), archive_keep_days=0)
+    (member := Archiver(config, lambda: fetch_position(server.data), lambda: True))._step(False)
+    path.unlink()
+    path.symlink_to("mounted")
+    position = commit(server)
+    member._step(True)
+    monkeypatch.setattr(archiver, "RELIST_SECONDS", 0)
+    member._step(False)
+    [span] = prune.spans(verify(opened(path), silent))
+    assert span.first == 1 < position <= span.last
+
+
+def test_a_directory_error_names_no_temporary_file(tmp_path: Path) -> None:
+    (tmp_path / "object").mkdir()
+    (file := tmp_path / "file").touch()
+    for operation in (DirectoryTarget(tmp_path).put, DirectoryTarget(tmp_path).get):
+        with pytest.raises(BackupError, match=r"/object: Is a directory$"):
+            operation("object", file)
 
 
 def test_an_operators_target_is_not_an_isolated_clusters_archive(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -142,3 +142,20 @@ def test_when_all_files_are_rewritten(usage: SimpleNamespace, tmp_path: Path, fr
         limit.forced_us = 5 if cause == "forced" else 0
         assert limit._is_due(view, 0, 0) == (cause in causes)
         assert not limit._is_due(view, 5, 1)
+
+
+def test_a_growing_ballast_does_not_fill_the_disk(
+    usage: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def allocate(_: int, size_bytes: int) -> None:
+        usage.free -= size_bytes
+        rooms.append(disk.measure())
+        raise asyncio.CancelledError
+
+    monkeypatch.setattr("journal.system.allocate", allocate)
+    usage.total, usage.free = 160 * MB, 56 * MB
+    disk, rooms = DiskSpace(tmp_path, None), list[int]()
+    disk.data_bytes = lambda: 70 * MB
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(disk.run())
+    assert [*rooms, disk.measure()] == [16 * MB, -4 * MB]

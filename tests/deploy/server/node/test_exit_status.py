@@ -8,12 +8,18 @@ Method: build every kind of error that can stop a node, chained to its cause as 
 from __future__ import annotations
 
 import errno
+import time
+from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from deploy.server.config import Config
 from deploy.server.node.exit_status import EXIT_FAILURE, EXIT_JOURNAL, EXIT_VIEW, exit_status
+from deploy.server.node.server import Node
 from journal.errors import CorruptData, MemberRemoved, NodeFatal
 from journal.event import UnknownFormat
+from journal.runtime.lifecycle import Lifetime
 from storage.encoding.versions import DamagedView
 
 
@@ -45,3 +51,13 @@ CASES = {
 def test_exit_status(case: str) -> None:
     error, expected = CASES[case]
     assert exit_status(error) == expected
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_only_a_removal_is_not_critical(case: str, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    node = Mock(fatal=None, config=Config.of(data_directory=str(tmp_path)))
+    lifetime = Lifetime(time.monotonic, lambda error: Node._fail(node, error))
+    lifetime.failed = Mock(done=bool)
+    lifetime.fail(CASES[case][0])
+    assert "the node is stopping" in caplog.text
+    assert [each.levelname for each in caplog.records].count("CRITICAL") == (0 if case == "removed member" else 2)
