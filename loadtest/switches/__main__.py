@@ -222,6 +222,8 @@ def compare(workload: Workload, off: Side, on: Side) -> Result:
             session.execute("SELECT set_config(name, 'off', false) FROM pg_settings WHERE name = 'boreal.analytics'")
         for statement in filter(None, workload.setup.split(";")):
             side.sessions[False].execute(statement.encode())
+    for side in (off, on) if workload.setup else ():
+        wait_until_idle(side.target)  # the background work after a load would count against the second node
     if workload.measure != "CPU time":  # a repeated run would reuse the memory of the first
         slow, fast = measure(off, workload, Random(0)), measure(on, workload, Random(0))
         return Result(workload, slow, fast, slow / fast)
