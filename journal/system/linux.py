@@ -147,6 +147,13 @@ def thread_clock() -> Callable[[], float]:
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 malloc_trim: Callable[[int], int] | None = getattr(_libc, "malloc_trim", None)  # only glibc has it
+_M_ARENA_MAX = -8
+
+
+def limit_malloc_arenas() -> None:
+    """Make threads share two heaps. Otherwise each keeps its largest size, which `malloc_trim` does not reduce."""
+    if malloc_trim is not None:
+        _libc.mallopt(_M_ARENA_MAX, 2)
 
 
 def resident_bytes() -> int:

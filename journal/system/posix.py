@@ -155,6 +155,10 @@ def thread_clock() -> Callable[[], float]:
 malloc_trim: Callable[[int], int] | None = None
 
 
+def limit_malloc_arenas() -> None:
+    """Do nothing, because only glibc needs this."""
+
+
 def resident_bytes() -> int:
     """Return the resident memory of this process."""
     return anonymous_bytes(os.getpid())

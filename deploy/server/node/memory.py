@@ -19,7 +19,14 @@ import msgspec
 
 from deploy.server.config import ConfigError, LimitSettings
 from journal.settings import KEYS_MAX_DEFAULT
-from journal.system import anonymous_bytes, host_memory_bytes, malloc_trim, own_memory_gauge, private_bytes
+from journal.system import (
+    anonymous_bytes,
+    host_memory_bytes,
+    limit_malloc_arenas,
+    malloc_trim,
+    own_memory_gauge,
+    private_bytes,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -35,9 +42,9 @@ CALM_SECONDS, TENSE_SECONDS = 1.0, 0.1
 """The interval between two measurements: normally, and with forked workers or above half of the limit."""
 RELIEF_SECONDS = 0.5
 """How long ended sessions get to free their memory, which they do in steps."""
-COLLECTION_SECONDS_MIN = 60.0
+COLLECTION_SECONDS_MIN, TRIM_SECONDS_MIN = 60.0, 10.0
 COLLECTION_PAUSE_FACTOR = 1000
-"""The time between two routine garbage collections, as a multiple of the CPU time that the last one took."""
+"""The time between two routine garbage collections or trims, as a multiple of the CPU time that the last one took."""
 REPORTED_SECONDS = 600.0
 
 Relieve = Callable[[int, dict[int, int]], int]
@@ -99,7 +106,8 @@ class MemoryGuard:
         self._own_bytes = own_memory_gauge()
         self._tolerated_bytes = limit_bytes
         self._exceeded_at = self._collected_at = -REPORTED_SECONDS
-        self._collection_seconds = 0.0
+        self._collection_seconds = self._trim_due = 0.0
+        limit_malloc_arenas()
 
     def used_bytes(self) -> int:
         """Return the memory of the node, plus what its other processes do not share with it."""
@@ -136,6 +144,8 @@ class MemoryGuard:
             pause_seconds = max(COLLECTION_SECONDS_MIN, COLLECTION_PAUSE_FACTOR * self._collection_seconds)
             if gc.get_count()[2] and not workers and time.monotonic() - self._collected_at > pause_seconds:
                 self._collect()
+            elif time.monotonic() > self._trim_due:
+                self._trim()
             await asyncio.sleep(TENSE_SECONDS if workers or 2 * estimate_bytes > self.limit_bytes else CALM_SECONDS)
 
     def _with_margin(self, used_bytes: int) -> int:
@@ -165,6 +175,14 @@ class MemoryGuard:
         """Free unreachable objects, and return free memory to the kernel."""
         began = time.thread_time()
         gc.collect()
+        self._trim()
+        self._collected_at, self._collection_seconds = time.monotonic(), time.thread_time() - began
+
+    def _trim(self) -> None:
+        """Return the free pages of the C heap to the kernel. Under a steady load they come to half of the heap."""
+        began = time.thread_time()
         if malloc_trim is not None:
             malloc_trim(0)
-        self._collected_at, self._collection_seconds = time.monotonic(), time.thread_time() - began
+        self._trim_due = time.monotonic() + max(
+            TRIM_SECONDS_MIN, COLLECTION_PAUSE_FACTOR * (time.thread_time() - began)
+        )
