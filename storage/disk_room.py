@@ -6,7 +6,7 @@ writer notices on a disk with some gigabytes free. A transaction that fits on no
 because all of them would stop, and would stop again when they replay it.
 
 The writers of any node are paced in the same way while the journal is large for a member's disk, because events need
-about `JOURNAL_SECONDS` until they can be removed.
+about `JOURNAL_SECONDS` until they can be removed, and while storage nodes are copying a member's tables.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ BYTES_PER_SECOND_MIN = 256 << 10
 DELAY_SECONDS_MIN = 0.01
 """Shorter delays are added to those of later commits."""
 DELAY_SECONDS_MAX = 10.0
+QUEUED_COMMITS_MAX = 1000
+"""A commit waits for at most this many of its own size, so that a bulk load hardly delays small ones."""
 
 
 def require_free(place: Path, size_bytes: int) -> None:
@@ -59,4 +61,5 @@ class DiskRoom:
             rate = min(rate, max(pacing_bytes / JOURNAL_SECONDS, BYTES_PER_SECOND_MIN))
         delay = min(max(self._busy_until - now, 0) + size_bytes / rate, DELAY_SECONDS_MAX)
         self._busy_until = now + delay
+        delay = min(delay, QUEUED_COMMITS_MAX * size_bytes / rate)
         return delay if delay >= DELAY_SECONDS_MIN else 0.0

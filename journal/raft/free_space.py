@@ -28,6 +28,8 @@ COPIES = 3
 """How often a member stores the bytes of an entry: in the Raft log, the event log and the storage view."""
 GRACE_BYTES = COPIES * (16 << 20)
 """How far beyond a quota's first limit a deletion may also write rows, as its triggers and foreign keys do."""
+SEEDING_FACTOR = 20
+"""How many times as long the room must last for the tables to leave a disk as for old events."""
 
 
 class _Report(NamedTuple):
@@ -46,7 +48,7 @@ class FreeSpace:
         voters: Returns the names of the voting members.
         disk_bytes: How much more a quorum can store, as of the last `refresh`.
         left_bytes: The same within the quota, less what was ordered since.
-        pacing_bytes: The room by which writers are paced while old events leave the disk, or 0 if they are not.
+        pacing_bytes: The room by which writers are paced while old events or tables leave the disk, or else 0.
     """
 
     def __init__(self, own: str, monotonic: Callable[[], float]) -> None:
@@ -99,11 +101,16 @@ class FreeSpace:
         rooms = (self.quota_bytes, *map(self.room_bytes, (self._own, *self._reports)))
         return min(room for room in rooms if room is not None)
 
-    def pace(self, own_bytes: int, journal_bytes: int) -> None:
-        """Set `pacing_bytes`, given this member's room and the size of its events. A full member slows no writer."""
+    def pace(self, own_bytes: int, journal_bytes: int, *, is_seeding: bool = False) -> None:
+        """Set `pacing_bytes`, given this member's room and the size of its events. A full member slows no writer.
+
+        Args:
+            is_seeding: Whether the members keep tables until the storage nodes have copied them.
+        """
         now = self._monotonic()
         rooms = [own_bytes, *(each.room_bytes for each in self._reports.values() if now - each.at <= FRESH_SECONDS)]
-        self.pacing_bytes = min([room for room in rooms if 0 < room < 2 * journal_bytes], default=0)
+        least = min([room for room in rooms if room > 0], default=0)
+        self.pacing_bytes = least // SEEDING_FACTOR if is_seeding else least if least < 2 * journal_bytes else 0
 
     def is_full(self, name: str) -> bool:
         """Check whether a member is known to have no room."""

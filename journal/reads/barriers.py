@@ -13,8 +13,9 @@ of its own term is committed, because it does not know the commit index before t
 commit that may have been acknowledged to a client: `Consensus.read_index`. The holder of a read lease answers in the
 same way, for itself and the other members of its region (`journal.runtime.leases`).
 
-Requests are idempotent and may be retried. Every wait is rejected (57P03) after `read_timeout_seconds`, so a minority
-partition fails closed.
+Requests are idempotent and may be retried. A wait is rejected (57P03) after `read_timeout_seconds`, so a minority
+partition fails closed. A node that remains in contact with the quorum is only busy, as during a bulk load, and its
+reads wait longer.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ OUTSTANDING_MAX = 64
 """Maximum number of ReadIndex requests that this node has in flight."""
 SPACING_SECONDS = 0.001
 """Minimum interval between pipelined requests, even if the round trip to the leader is shorter."""
+BUSY_ANSWER_SECONDS, BUSY_APPLY_SECONDS = 2.0, 30.0
+"""How much longer a read on a busy node waits for the leader's response, and for the entries that it names."""
 
 
 class _Waiter(NamedTuple):
@@ -69,6 +72,7 @@ class ReadBarriers:
         in_flight: Takes the term and index of an unapplied entry, and returns it if a reader can wait for it by key.
         nearby_holder: Returns a member to ask instead of the leader, or None.
         has_applied: Checks whether this node has applied the entry (term, index), or one that has replaced it.
+        is_catching_up: Checks whether this node is copying events from a peer, which can take hours.
         wake: Schedules a driver iteration.
         timeout_seconds: Time after which a waiting read is rejected. It is extended like the election timeout.
     """
@@ -84,6 +88,7 @@ class ReadBarriers:
         in_flight: Callable[[int, int], Entry | None],
         nearby_holder: Callable[[], str | None],
         has_applied: Callable[[int, int], bool],
+        is_catching_up: Callable[[], bool],
         wake: Callable[[], None],
         timeout_seconds: float,
     ) -> None:
@@ -95,6 +100,7 @@ class ReadBarriers:
         self._in_flight = in_flight
         self._nearby_holder = nearby_holder
         self._has_applied = has_applied
+        self._is_catching_up = is_catching_up
         self._wake = wake
         self._timeout = timeout_seconds
         self._collecting: list[_Waiter] = []
@@ -168,13 +174,22 @@ class ReadBarriers:
         now = self._loop.time()
         leader = self._consensus.leader_name or "not known"
         refused = Verdict(Outcome.NOT_LEADER, reason=f"strong reads cannot be confirmed (the leader is {leader})")
-        self._collecting = self._expire(self._collecting, now, refused)
-        if self._asked:
-            self._expire([asked.waiter for asked in self._asked], now, refused)
-            self._asked = [asked for asked in self._asked if asked.waiter.deadline > now]
         consensus = self._consensus
-        # When a holder fails, the entries that it lacks are applied only after its lease has expired.
-        due = now - consensus.timing.election_max if consensus.holders or consensus.announced else now
+        # A leader without a quorum steps down, and a leader that has been silent for so long would have been replaced.
+        is_following = (
+            consensus.leader_name and consensus.silence_seconds < self._timeout + consensus.timing.election_max
+        )
+        is_busy = (consensus.is_leader or is_following) and not self._is_catching_up()
+        due = now - BUSY_ANSWER_SECONDS if is_busy else now
+        self._collecting = self._expire(self._collecting, due, refused)
+        if self._asked:
+            self._expire([asked.waiter for asked in self._asked], due, refused)
+            self._asked = [asked for asked in self._asked if asked.waiter.deadline > due]
+        if is_busy:
+            due = now - BUSY_APPLY_SECONDS
+        elif consensus.holders or consensus.announced:
+            # When a holder fails, the entries that it lacks are applied only after its lease has expired.
+            due = now - consensus.timing.election_max
         self._waiting = [
             (term, index, left) for term, index, each in self._waiting if (left := self._expire(each, due, refused))
         ]

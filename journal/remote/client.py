@@ -28,7 +28,7 @@ from journal.configuration import Peer
 from journal.errors import BorealError
 from journal.event import Event, Outcome, Proposal, Verdict, decode_proposal
 from journal.proposals.transaction_status import TransactionStatus
-from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
+from journal.reads.barriers import BUSY_APPLY_SECONDS, SPACING_SECONDS, WAITERS_MAX, ReadCallback
 from journal.reads.in_flight import Accept, Entry
 from journal.remote import messages
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
@@ -331,8 +331,8 @@ class JournalClient:
         """Call `callback(None)` once the subscriber has every commit that may have been acknowledged before this call.
 
         The reads of one event loop iteration share a request, and so do those that arrive within a millisecond while
-        another is in flight. The callback receives a refusal instead if no member confirms the read, or this node does
-        not catch up, within a few seconds. It never runs within this call.
+        another is in flight. The callback receives a refusal instead if no member confirms the read within a few
+        seconds, or this node does not catch up within `BUSY_APPLY_SECONDS` more. It never runs within this call.
 
         Args:
             accept: Lets the barrier complete while commits are in flight (`journal.reads.in_flight`).
@@ -407,6 +407,7 @@ class JournalClient:
         if refusal is not None or self._follower.expect(channel, position, reply.closed_us):
             self._release(reads, refusal, last)
         else:
+            deadline += BUSY_APPLY_SECONDS
             self._follower.wait(
                 position, lambda is_reached: self._release(reads, None if is_reached else _BEHIND, last), deadline
             )

@@ -50,6 +50,10 @@ from journal.runtime.replica import Replica
 PAGE_BYTES = 256 << 10
 """A page ends with the record that brings it to this size."""
 
+RANGE_PAGE_FACTOR = 16
+"""How many times as much of large events a page covers for a range's replica. That is what the leader orders in one
+iteration (`turn_bytes_max`). With less, a new replica would never catch up during a bulk load."""
+
 READS_MAX = 64
 """Limit on the unanswered reads of one channel, and on its remembered places in the event log."""
 
@@ -330,12 +334,14 @@ class FeedServer:
     def _page(self, reader: _Reader, request: Read) -> Page:
         position, part, log = request.position, request.part, self._events
         found: list[msgspec.Raw | Event] = []
-        is_last, size, interest = position >= log.first_position, 0, request.interest
+        is_last, size, interest = position >= log.first_position, 0.0, request.interest
         divider = Divider({interest.share: interest}, HotKeys())
         if is_last and position <= self._machine.frontier.position:
             for each in log.records(position, reader.places.pop((position, part), None), read_bytes=PAGE_BYTES):
                 record = each.record
                 bodies = [body for _, body in bodies_of("the event log", record)]
+                is_range_part = record.kind != KIND_EVENTS and request.has_rows and interest.ranges is not None
+                size += len(record.payload) / (RANGE_PAGE_FACTOR if is_range_part else 1)
                 if record.kind == KIND_EVENTS:
                     bodies = bodies[position - record.term :]
                     if interest == EVERYTHING:
@@ -351,7 +357,6 @@ class FeedServer:
                     else:
                         found.append(divider.part(decode_event(bodies[0], b"", b""), interest.share))
                     position, part = (position + 1, 0) if each.is_complete else (position, part + 1)
-                size += len(record.payload)
                 if size >= PAGE_BYTES and position <= log.position:
                     if len(reader.places) >= READS_MAX:
                         del reader.places[next(iter(reader.places))]

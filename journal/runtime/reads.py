@@ -62,6 +62,7 @@ class Reads:
             in_flight=self._in_flight,
             nearby_holder=self._nearby_holder,
             has_applied=lambda term, index: index <= applier.index or term < applier.term,
+            is_catching_up=lambda: applier.is_suspended,
             wake=core.wake,
             timeout_seconds=core.settings.read_timeout_seconds,
         )
@@ -103,7 +104,8 @@ class Reads:
 
         On a node that holds a lease and has applied everything, `callback(None)` may run within this call.
         Elsewhere it costs one round trip to such a node, shared by all waiting reads. If no leader with a quorum is
-        reachable, the callback receives a rejection verdict (SQLSTATE 57P03) within `read_timeout_seconds`.
+        reachable, the callback receives a rejection verdict (SQLSTATE 57P03) within `read_timeout_seconds`, and an
+        election timeout more if the leader has only just been lost.
 
         Args:
             for_client: False if the caller only checks whether strong reads are possible.

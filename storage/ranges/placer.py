@@ -179,6 +179,12 @@ class Placer:
         verdict = await self._commit(writes, self._view.snapshot, (DURABLE_KEY,))
         return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
 
+    @property
+    def is_seeding(self) -> bool:
+        """Check whether this member has tables, and a storage node is building a replica."""
+        ranges = self._map().ranges if self._view.bounds == ALL_KEYS else ()
+        return any(replica.state == "building" for each in ranges for replica in each.replicas)
+
     def room_bytes(self) -> int:
         """Return the least room beyond `StorageReport.reserve_bytes`, among the nodes that have that and a replica."""
         reports = [each for name, each in self._reports.items() if each.replicas and self._is_reachable(name)]

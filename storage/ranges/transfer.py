@@ -19,6 +19,7 @@ import shutil
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from contextvars import ContextVar
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -46,7 +47,10 @@ IDLE_SECONDS_MAX = 60.0
 """A checkpoint from which no piece is requested for this long is deleted."""
 RESERVED_SHARE = 0.03
 """The share of a disk that a copy leaves free, so that the node's other storage views can still be written."""
+WAIT_SECONDS_PER_STEP = 0.01
+TURN_STEPS_MAX = 32
 
+_steps_left = ContextVar("steps_left", default=0)
 _END = BasePiece("", b"")
 
 logger = logging.getLogger(__name__)
@@ -191,10 +195,18 @@ def _copy_range(source: StorageView, bounds: Bounds, target: ViewFiles) -> Itera
 
 
 async def background_turn(lifetime: Lifetime) -> None:
-    """Wait until the caller may do one step of background work, which should take one or two milliseconds."""
-    turn = asyncio.Event()
+    """Wait until the caller may do one step of background work, which should take one or two milliseconds.
+
+    A task that had to wait long gets several steps in a row. A bulk load makes each iteration of the event loop long,
+    and would otherwise starve the copies that make room for it.
+    """
+    if steps_left := _steps_left.get():
+        _steps_left.set(steps_left - 1)
+        return
+    turn, began = asyncio.Event(), lifetime.loop.time()
     lifetime.in_background(turn.set)
     await turn.wait()
+    _steps_left.set(min(int((lifetime.loop.time() - began) / WAIT_SECONDS_PER_STEP), TURN_STEPS_MAX))
 
 
 def room_bytes(folder: Path) -> int:

@@ -53,7 +53,7 @@ logger = logging.getLogger(__name__)
 LOANS_NAME = "loans"
 SPACE_CHECK_SECONDS = 0.25
 READ_SECONDS_MAX = 0.9
-"""Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
+"""Timeout for a quorum to confirm a strong read, so that a node without one reports that within a second."""
 
 
 class Member(JournalPart):
@@ -219,7 +219,8 @@ class Member(JournalPart):
             await asyncio.sleep(SPACE_CHECK_SECONDS)
             self.replica.check_space()
             is_limited = self.context.retention_us and self._event_bytes > disk.history_bytes_min
-            space.pace(disk.usable_bytes, self.replica.events.file_bytes if is_limited else 0)
+            is_seeding = self.placer is not None and self.placer.is_seeding
+            space.pace(disk.usable_bytes, self.replica.events.file_bytes if is_limited else 0, is_seeding=is_seeding)
             if self.committer is not None:
                 self.committer.room = room if space.pacing_bytes else None
             if not has_warned and (has_warned := self.journal_fills_disk):

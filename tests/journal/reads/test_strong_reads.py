@@ -11,9 +11,12 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
+import pytest
+
 from journal.environment import UnknownClockError
 from journal.event import Event, Outcome, Verdict
 from journal.raft.messages import ReadRequest
+from journal.reads import barriers
 from journal.reads.closed_timestamp import ClosedTimestamp
 from journal.runtime.host import KernelClockError, _Timex
 from journal.runtime.replica import Replica
@@ -64,23 +67,20 @@ def test_reads_on_every_member_are_never_stale() -> None:
                 if verdict.committed:
                     acknowledged = max(acknowledged, verdict.position)
 
-        async def read(number: int) -> int:
+        async def read(number: int) -> None:
             replica, count = cluster.replicas[number], 0
-            while not stopping:
+            while count <= 50 or acknowledged <= 100 or not period.done():
                 before = acknowledged
                 assert await barrier(replica) is None
                 assert replica.frontier.position >= before
                 count += 1
                 await asyncio.sleep(0)
-            return count
 
+        period = asyncio.ensure_future(asyncio.sleep(1.5))
         writers = [asyncio.ensure_future(write(number)) for number in range(3)]
-        readers = [asyncio.ensure_future(read(number)) for number in range(3)]
-        await asyncio.sleep(1.5)
+        await asyncio.gather(*map(read, range(3)))
         stopping = True
         await asyncio.gather(*writers)
-        assert min(await asyncio.gather(*readers)) > 50
-        assert acknowledged > 100
 
     three(work)
 
@@ -139,6 +139,35 @@ def test_a_minority_refuses_within_the_bound() -> None:
                 await cluster.start(number)
         await cluster.leader()
         assert await barrier(leader) is None or await barrier(leader) is None
+
+    three(work, read_timeout_seconds=0.5)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ending", ["applied", "quorum lost", "timeout"])
+def test_a_read_waits_for_a_follower_that_applies_slowly(ending: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(barriers, "BUSY_APPLY_SECONDS", 3600)
+
+    async def work(cluster: Cluster) -> None:
+        slow, other = await cluster.followers()
+        with monkeypatch.context() as patch:
+            patch.setattr(slow.applier, "_large", iter(()))  # it applies no entry during a large event
+            await cluster.commit(1)
+            for _ in range(10):  # a stall of this process looks like the loss of the leader
+                await asyncio.wait([read := asyncio.ensure_future(barrier(slow))], timeout=1.5)
+                if not read.done():
+                    break
+            assert not read.done()
+            if ending == "quorum lost":
+                for replica in (await cluster.leader(), other):
+                    await cluster.crash(cluster.number_of(replica), Loss.EVERYTHING)
+            elif ending == "timeout":
+                patch.setattr(barriers, "BUSY_APPLY_SECONDS", 1)
+            assert ending == "applied" or await read is not None
+        if ending == "applied":
+            slow.applier.apply()
+            slow.reads.barriers.progressed()
+            assert (await read, slow.frontier.position) == (None, 1)
 
     three(work, read_timeout_seconds=0.5)
 

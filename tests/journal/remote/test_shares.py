@@ -169,6 +169,33 @@ def test_ranges_that_are_added_under_load_miss_no_write(monkeypatch: pytest.Monk
     with_ports(work, **TINY)
 
 
+def test_a_range_catches_up_with_a_load_of_several_pages_per_round_trip(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(feed_server, "PAGE_BYTES", 3000)
+
+    async def work(cluster: PortCluster) -> None:
+        replica, chance, txids = cluster.replicas[0], Random(3), iter(range(1, 30))
+        client, view = await cluster.client(), Ranges()
+        client.subscribe(view, 0, view)
+        read_page = client._follower._page
+
+        async def load() -> None:
+            assert (await replica.submit(Proposal(next(txids), 0, random_writes(chance, 90)))).committed
+            await client.reached(replica.frontier.position)
+
+        async def read_after_load(request: Any) -> Any:
+            await load()
+            return await read_page(request)
+
+        for _ in range(10):
+            await load()
+        monkeypatch.setattr(client._follower, "_page", read_after_load)
+        batches = [events async for events in client.events(0, interest_in((0, 10)))]
+        past = [write for events in batches for event in events for write in event.writes]
+        assert past == within([write for _, _, writes in logged(replica) for write in writes], (0, 10))
+
+    with_ports(work, **TINY)
+
+
 def test_a_batch_of_the_former_interest_is_not_delivered() -> None:
     async def work(cluster: PortCluster) -> None:
         client, view = await cluster.client(), Ranges()

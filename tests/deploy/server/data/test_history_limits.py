@@ -275,3 +275,6 @@ def test_writers_are_paced_by_the_fullest_member_that_has_room() -> None:
     assert room.delay_seconds(1 << 20) == 0
     space.pace(1 << 30, 40 << 20)
     assert room.delay_seconds(1 << 20) == 1
+    assert room.delay_seconds(100) < 0.1, "a small commit does not wait for the large one"
+    space.pace(1 << 30, 0, is_seeding=True)
+    assert room.delay_seconds(1 << 20) == pytest.approx(1 + 4, abs=0.01), "the lowest rate is 256 kB/s"
