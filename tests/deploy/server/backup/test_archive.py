@@ -368,6 +368,7 @@ def test_a_restore_from_s3_lacks_only_seconds(tmp_path: Path, monkeypatch: pytes
             server.start()
             with server.connect() as connection:
                 [(count,)] = connection.execute("SELECT count(*) FROM t").fetchall()
+    assert isinstance(count, int)
     assert count
     lost_seconds = acknowledged[-1] - acknowledged[count - 1]
     print(f"the restore lacks {len(acknowledged) - count} of {len(acknowledged)} commits: {lost_seconds:.1f} s")
