@@ -166,6 +166,7 @@ class NodeLease:
         number, ids: The number and the allocator of its ids, after `acquire`. The allocator raises LeaseLost if it runs
             out, which also ends the lease.
         since_us: The commit timestamp at which the number was acquired.
+        is_renewing: Whether `maintain` awaits the verdict on a renewal.
     """
 
     number: int
@@ -181,7 +182,7 @@ class NodeLease:
         self._row = LeaseRow(0, 0, name, region, peer, RECORD_FORMAT)
         self._mark_us = 0  # as far as this holder knows it to be committed
         self._renewed_at = 0.0
-        self._is_renewing = self._is_released = self._is_exhausted = False
+        self.is_renewing = self._is_released = self._is_exhausted = False
 
     async def acquire(self, new_txid: Callable[[], Awaitable[int]]) -> None:
         """Take a free number. Keep trying while the journal is unavailable.
@@ -245,16 +246,16 @@ class NodeLease:
             raise LeaseLost(f"this gateway has lost the node number {self.number}, which it could not renew in time")
         mark_us = max(self._clock.wall_us(), self.ids.last_us) + RESERVED_US
         ages_us = (now - self._renewed_at) * 1e6, view.snapshot - commit_ts, mark_us - self._mark_us
-        if self._is_renewing or max(ages_us) < RENEWAL_SECONDS * 1e6:
+        if self.is_renewing or max(ages_us) < RENEWAL_SECONDS * 1e6:
             return
         row = msgspec.structs.replace(row, mark_us=max(mark_us, row.mark_us))
 
         def decided(verdict: Verdict) -> None:
-            self._is_renewing = False
+            self.is_renewing = False
             if verdict.committed and not self._is_released:
                 self._mark_us, self._renewed_at = row.mark_us, now
 
-        self._is_renewing = True
+        self.is_renewing = True
         self._journal.propose(_change(view, self.ids.next(), self.number, row), decided)
 
     async def release(self) -> None:

@@ -6,14 +6,18 @@ opens it.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import psycopg
 import pytest
 
+from tests.deploy.control.fleet.fleets import until
 from tests.frontend.stream.test_statement_order import SLOT, Connection, new_database, sent
 from tests.oracle import Oracle
 from tests.server import ScaleOut, Server
@@ -64,6 +68,45 @@ SCRIPTS = {
         "alter table t drop n",
         "*vacuum full t",
     ),
+    "security": (
+        TABLE,
+        "grant all on schema public to pg_monitor; alter table t owner to pg_monitor; set role pg_monitor",
+        "alter table t enable row level security, force row level security; create policy few on t using (id < 9)",
+        "create function no() returns trigger language plpgsql as 'begin raise division_by_zero; end'",
+        "create trigger no before insert or update or delete on t for each row execute function no()",
+        "*alter table t alter n type bigint using n + 1",
+        "create function who(text) returns text immutable language plpgsql as "
+        "$$ begin assert current_user = 'pg_monitor'; return $1; end $$",
+        "set role pg_signal_backend; alter table t alter n type int",
+        "reset role",
+        "*create index on t (who(s))",
+        "*alter table t alter n type int using (current_user = session_user)::int",
+        "set session authorization pg_monitor",
+        "*alter table t alter n type int using length(session_user)",
+        "reset session authorization",
+    ),
+    "settings": (
+        TABLE,
+        "set standard_conforming_strings = off; set client_encoding = latin1; set datestyle = german",
+        r"*alter table t alter s type text using s || 'é\\n\'' || date '2020-01-02'",
+        "set idle_in_transaction_session_timeout = 1; set synchronous_commit = off; set my.step = 3",
+        "*alter table t alter n type int using n + current_setting('my.step')::int",
+        "create schema other; alter table t set schema other; set search_path = other",
+        "*alter table t alter n type bigint",
+    ),
+    "definitions": (
+        TABLE,
+        "alter table t add up int references t, add big jsonb, add check (id > 5) not valid",
+        "update t set up = 9, big = (select jsonb_agg(md5(i::text)) from generate_series(1, 300) i) where id = 7",
+        "update t set n = 0 where id = 7; create index on t using gin (big)",
+        "*alter table t add k int default 4, add unique (s, k), alter k set not null, add j int default 5",
+        "update t set k = 1 where big ? md5('9')",
+        "*alter table t alter id type bigint using id + 10",
+        "*alter table t add exclude (s with =), drop j",
+        "insert into t (id, s) select 9999, s from t where id = 7",
+        "create table heir () inherits (t); insert into heir (id) values (7000)",
+        "*alter table t alter n type bigint using id, add r int default floor(random())",
+    ),
     "partitions": (
         f"{TABLE} partition by range (id); create table a partition of t for values from (0) to (700); "
         "create table b partition of t default",
@@ -77,7 +120,7 @@ SCRIPTS = {
 
 @pytest.fixture(scope="module")
 def gateways() -> Iterator[dict[str, Server]]:
-    with ScaleOut(gateways=2, transaction_bytes_max="400000") as cluster:
+    with ScaleOut(gateways=2, transaction_bytes_max="400000", audit_log="true") as cluster:
         yield dict(zip(("g1", "g2"), cluster.gateways, strict=True))
 
 
@@ -184,3 +227,122 @@ def test_another_gateway_continues_after_a_kill(gateways: dict[str, Server], cha
             assert found == (ROWS, 0, 1, is_outdated)
         print(f"started over: {is_outdated}; the client got {altered.exception()!r}")
     runner.start()
+
+
+def test_a_routine_starts_no_job(db: Connection) -> None:
+    """A job would have the caller's privileges in place of the routine's, and would split its transaction."""
+    fill(db, TABLE)
+    alter = "alter table t alter n type bigint"
+    db.execute(f"create function f() returns void language sql security definer as '{alter}'")
+    db.execute(f"create procedure p() language sql as '{alter}'")
+    for sql in ("select f()", "call p()", f"do 'begin {alter}; end'", f"do 'begin commit; {alter}; end'"):
+        for prepare in (False, True):
+            with pytest.raises(psycopg.errors.ProgramLimitExceeded):
+                db.execute(sql, prepare=prepare)
+
+
+def test_concurrent_jobs_lose_no_write(gateways: dict[str, Server], db: Connection) -> None:
+    fill(db, TABLE)
+    db.execute("alter table t rename to u")
+    fill(db, TABLE)
+
+    def alter(gateway: str, table: str) -> None:
+        with gateways[gateway].connect(dbname=db.info.dbname) as session:
+            session.execute(f"alter table {table} alter n type bigint using n + 1")
+
+    with ThreadPoolExecutor(4) as pool:
+        jobs, count = [pool.submit(alter, gateway, table) for gateway in gateways for table in "tu"], 0
+        while wait(jobs, 0.05).not_done:
+            count += db.execute("update t set n = n + 1 where id in (1, 1200)").rowcount
+    assert [job.exception() for job in jobs] == [None] * 4
+    assert first_row(db, "select sum(n - id), (select sum(n - id) from u) from t") == (2 * ROWS + count, 2 * ROWS)
+
+
+def test_a_late_cancel_reports_what_has_happened(gateways: dict[str, Server], db: Connection) -> None:
+    """The job itself cancels its client at the last row. A client that gets an error may repeat the statement."""
+    fill(db, TABLE)
+    db.execute(
+        "create function stop(pid int) returns bool language plpgsql as 'begin return pg_cancel_backend(pid); end'"
+    )
+    count = 0
+    for gateway in [*gateways.values()] * 2:
+        with gateway.connect(dbname=db.info.dbname) as session, suppress(psycopg.errors.QueryCanceled):
+            cancels = f"case when id = {ROWS} then stop({session.info.backend_pid})::int else 1 end"
+            session.execute(f"alter table t alter n type int using n + {cancels}")
+            count += 1
+        assert first_row(db, "select count(*) from sys.jobs where status = 'processing'") == (0,)
+        assert first_row(db, "select min(n) - 1 from t") == (count,)
+    with gateways["g1"].connect(dbname=db.info.dbname) as session, ThreadPoolExecutor(1) as pool:
+        altered = pool.submit(session.execute, "alter table t add late serial")
+        while not (altered.done() or db.execute("select from pg_class where relname = 't_late_seq'").fetchall()):
+            time.sleep(0.02)
+        session.cancel_safe()
+        altered.result()
+
+
+def test_a_job_is_audited_although_its_client_has_left(gateways: dict[str, Server], db: Connection) -> None:
+    fill(db, f"{TABLE}; {GATE}")
+    with gateways["g1"].connect(dbname=db.info.dbname) as session:
+        session.pgconn.send_query(f"{GATED}, add unnoticed int".encode())
+        (job,) = first_row(db, HAS_PROGRESS)
+        session.close()
+    db.execute("insert into opened default values")
+    assert first_row(db, f"select sys.wait_for_job('{job}')") == (True,)
+    assert any(re.search("definition.*unnoticed", each.log.read_text()) for each in gateways.values())
+
+
+def test_a_resumed_job_repeats_all_side_effects(db: Connection) -> None:
+    """The function fails once, in the second partition, where it writes only a row that it has written before."""
+    fill(db, SCRIPTS["partitions"][0])
+    db.execute(
+        """create table calls as select 0 c; create sequence tries;
+        create function counted(id int, client int) returns int language plpgsql as $$ begin
+        if id % 50 = 0 then update calls set c = c + 1; end if;
+        if id = 1200 and pg_backend_pid() <> client and nextval('tries') = 1
+        then raise serialization_failure; end if; return id; end $$"""
+    )
+    db.execute(f"alter table t alter n type int using counted(id, {db.info.backend_pid})")
+    assert first_row(db, "select c, last_value from calls, tries") == (ROWS // 50, 2)
+
+
+BESIDE = {
+    "insert into other values (1)": "select count(*) = 1 from other",
+    "alter table other add b int": "select count(b) = 0 from other",
+    "create schema new; create table new.a ()": "select count(*) = 0 from new.a",
+    "alter table t add b int default 1": "select bool_and(b = 1) from t",
+    "create index i on t (n)": "select id = 7 from t where n = 7",
+    "grant select on t to pg_monitor": "select has_table_privilege('pg_monitor', 't', 'select')",
+    "insert into child values (3)": "select count(*) = 1 from child join t using (id)",
+    "delete from t where id = 4": "select count(*) = 0 from t where s = lpad('4', 450, '0')",
+    "truncate t cascade": "select count(*) = 0 from t",
+}
+
+
+@pytest.mark.parametrize("statement", ["alter table t alter s type text using slow(s)", "create index on t (slow(s))"])
+def test_other_transactions_commit_beside_a_job(gateways: dict[str, Server], db: Connection, statement: str) -> None:
+    """Each begins during the job, and commits when the job waits for it or has ended."""
+    fill(db, f"{TABLE}; create table other (a int); create table child (id int references t)")
+    db.execute(
+        "create function slow(s text) returns text immutable language plpgsql as "
+        "'begin if s::int = 1190 then perform pg_advisory_xact_lock_shared(1); end if; return s; end'"
+    )
+    altering, other = [each.connect(dbname=db.info.dbname) for each in gateways.values()]
+
+    def has_ended_or_waits(work: Future[Any]) -> bool:
+        waiting = "select from pg_stat_activity where wait_event_type = 'Lock' and wait_event <> 'advisory'"
+        return work.done() or bool(db.execute(waiting).fetchall())
+
+    with altering, other, ThreadPoolExecutor(2) as pool:
+        for sql, check in BESIDE.items():
+            db.execute("select pg_advisory_lock(1)")
+            altered = pool.submit(altering.execute, statement)
+            first_row(db, f"select 1 {JOB_SESSION} and wait_event = 'advisory'")
+            begun = pool.submit(other.execute, f"begin; {sql}")
+            until(partial(has_ended_or_waits, begun))
+            db.execute("select pg_advisory_unlock(1)")
+            begun.result()
+            until(partial(has_ended_or_waits, altered))
+            other.execute("commit")
+            altered.result()
+            assert first_row(db, check) == (True,), sql
+            db.execute("drop index if exists t_slow_idx")

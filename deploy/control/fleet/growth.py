@@ -22,7 +22,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.placement import Capacity
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.scaling import GATEWAYS_MIN, SIZE_MARGIN, Conditions, Scaler, sessions_to_shed, storage_count
-from deploy.control.fleet.state import Node, Placement, Row
+from deploy.control.fleet.state import Node, Placement, Row, Slot
 from deploy.control.fleet.tasks import Tasks, log_failure
 from deploy.control.service.channel import NodeLoad, StorageState
 from deploy.control.service.clusters import DATA_NAME, ClusterStore
@@ -127,6 +127,7 @@ class Growth:
         counts = [sum(node.slot == slot for node in placement.extras) for slot in placement.slots_of("gateway")]
         if placement.layout == "ranged":
             up = [node for node in placement.extras if node.slot.role == "storage" and self._links.is_up(node.host)]
+            up = [node for node in up if not self._is_locked(placement, node.slot)]
             is_complete = all(load.storage.get(node.name, StorageState()).is_complete for node in up)
             is_complete &= not load.awaits_base
             return all(0 < count <= GATEWAYS_MIN for count in counts) and (is_complete or not load.is_current)
@@ -134,6 +135,11 @@ class Growth:
             return not any(counts)
         size_max = self._full_bytes_max(placement, Capacity.of(self._state, self._links))
         return load.size_bytes < size_max and storage_count(self._settings, SIZE_MARGIN * load.size_bytes, size_max) > 0
+
+    def _is_locked(self, placement: Placement, slot: Slot) -> bool:
+        """Check whether no member in a slot's region can use its KMS key, so that no other node would start there."""
+        hosts = [self._links.present.get(it.host) for it in placement.nodes if it.slot == replace(slot, role="full")]
+        return {placement.key in each.locked for each in hosts if each is not None} == {True}
 
     def _full_bytes_max(self, placement: Placement, capacity: Capacity) -> float:
         size_max, accounts = conversion.full_bytes_max(placement, capacity), self._store.accounts
@@ -168,8 +174,9 @@ class Growth:
         size_max = self._full_bytes_max(old, capacity := conditions.capacity)
         if new.layout == "full" and not load.has_tables:  # a recovered state may be from before the conversion
             new = replace(new, layout="converting")
-        for scaler in self._scalers[key]:
-            new = scaler.step(new, load, conditions, size_max)
+        for slot, scaler in zip(old.slots_of("full"), self._scalers[key], strict=True):
+            if not self._is_locked(old, slot):
+                new = scaler.step(new, load, conditions, size_max)
         is_due = conversion.is_due(new, load.size_bytes, size_max, capacity)
         self.obstacles[key] = conversion.obstacle(new, load, capacity) if is_due else ""
         if new.layout == "converting" and load.is_archived:

@@ -165,7 +165,7 @@ class Repair:
             has_turn = key == SYSTEM or len(self._running) < REPAIRS_MAX
             if has_turn and now > self._tried_at.get(key, -PAUSE_SECONDS) + PAUSE_SECONDS:
                 placement = self._state.placements[key]
-                node = self.steward(placement) or self._to_wake(placement)
+                node = self._to_wake(placement) or self.steward(placement)
                 # A copy can take hours, and must not use up a turn in the meantime.
                 record = self._store.get(node.identifier) if node else None
                 if record and record.status != "CREATING" and not (record.ranges and placement.layout == "full"):
@@ -206,12 +206,17 @@ class Repair:
         return release if release != placement.release and not others and self._is_reachable(placement) else ""
 
     def _to_wake(self, placement: Placement) -> Node | None:
-        """Return this host's member if it should run although it has no client.
+        """Return this host's member or gateway if it should run although it has no client.
 
         It may have commits that another member lacks and can now get, or have to take over the jobs of one that is
         down, or have to show whether it still fails. None of that need succeed, so the attempts are limited.
         """
         supervisor, count = self._supervisor, self._wake_counts[placement.key]
+        gateways = [each for each in placement.extras if each.slot.role == "gateway"]
+        if not count and not all(self._links.is_up(each.host) for each in gateways):
+            for each in gateways:
+                if each.host == self._links.name and supervisor.has_jobs(each.identifier):
+                    return each
         node = next((each for each in placement.nodes if each.host == self._links.name), None)
         if node is None or node.identifier in supervisor.demanded or node.identifier in supervisor.unfit:
             return None

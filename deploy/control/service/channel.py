@@ -82,6 +82,7 @@ class Start(msgspec.Struct, frozen=True):
         due_at: When the node's previous process expected work, on the monotonic clock.
         stopped_at, applied_by: See `ReplicaSettings`.
         confinement: None unless accounts are isolated.
+        size_bytes: The last known size of the tables. It counts against `limits` until all ranges have reported theirs.
     """
 
     config: Config
@@ -95,6 +96,7 @@ class Start(msgspec.Struct, frozen=True):
     applied_by: AppliedBy = ()
     peers: tuple[PeerEndpoint, ...] = ()
     limits: Limits = Limits()
+    size_bytes: int = 0
 
 
 class PeerSocket(msgspec.Struct, frozen=True):

@@ -78,7 +78,7 @@ from deploy.server.data_directory import lock, wait_until_free
 from deploy.server.keys.fscrypt import remove_key
 from deploy.server.keys.kms import KeyInaccessible
 from deploy.server.keys.watch import stop_watching
-from deploy.server.node.gateway_sql import GatewayClient
+from deploy.server.node.gateway_sql import GatewayClient, GatewaySql
 from deploy.server.node.member import Member
 from deploy.server.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.server.node.server import Node
@@ -141,7 +141,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
             if len(config.node.members) > 1 and config.node.is_member and node.replica.membership.is_alone:
                 raise HistoryDiffers("this member's files are from before its cluster was replicated")
             reporter = ActivityReporter(node, channel)
-            quotas = process.quotas = QuotaAgent(node, channel, start.limits)
+            quotas = process.quotas = QuotaAgent(node, channel, start.limits, start.size_bytes)
             tune_garbage_collection()
             due_seconds = await process.serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
@@ -360,7 +360,9 @@ class _ClusterProcess:
         node = self._node
         if self._has_peers and isinstance(node.journal, Member | GatewayClient):
             await wait_for_quorum(node.journal)
-        if self._has_peers and node.services is not None:
+        if isinstance(node.sql, GatewaySql):
+            await node.sql.resume()
+        elif self._has_peers and node.services is not None:
             await node.services.region.join()
 
     async def _end_demand(self) -> None:
@@ -385,7 +387,8 @@ class _ClusterProcess:
             self.quotas.report()
         node.loop_waiting.stop()
         self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
-        node.replica.consensus.awaken()
+        if node.member is not None:
+            node.replica.consensus.awaken()
         await asyncio.sleep(0)  # the event loop's clock advances only between iterations
         node.loop_waiting.start()
 

@@ -192,6 +192,7 @@ class CopyOrder(msgspec.Struct, frozen=True):
         refusal: Why it may not have all tables, or "".
         share: For a storage node, the last three arguments of `restore_share`.
         archive: The address of the source's archive, which becomes `backup` if it replaces the source's base snapshot.
+        began_at: The Unix time of the first attempt since the service has started.
     """
 
     source_directory: str
@@ -206,6 +207,7 @@ class CopyOrder(msgspec.Struct, frozen=True):
     refusal: str = ""
     share: tuple[int, int, int] | None = None
     archive: str = ""
+    began_at: float = 0.0
 
 
 class CopyResult(msgspec.Struct, frozen=True):

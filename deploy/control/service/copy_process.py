@@ -24,7 +24,7 @@ from deploy.server.admin.api import ControlError, await_commits, borrow_checkpoi
 from deploy.server.backup.branch import create_branch
 from deploy.server.backup.create import BackupWriter, require_mark
 from deploy.server.backup.encryption import EncryptingTarget, parse_identities
-from deploy.server.backup.listing import reaches_by_range, read_listing
+from deploy.server.backup.listing import RANGES, begun_ns, reaches_by_range, read_listing
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.restore import restore, restore_base_only
 from deploy.server.backup.shares import restore_member, restore_share
@@ -40,6 +40,8 @@ from journal.durable_files import fsync_directory
 from journal.errors import BorealError
 
 UPLOAD_SECONDS_MAX = 30
+STALLED_SECONDS_MAX = 1800
+"""A copy fails when it has waited this long for an archive in which no base snapshot has advanced."""
 
 
 def copy(order: CopyOrder) -> RangeSource | None:
@@ -107,7 +109,11 @@ def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
         if newest and newest.last >= position and (not needs_base or reaches_by_range(listing, newest.last)):
             return RestorePoint(commit_ts=min(order.timestamp_us or newest.commit_ts, newest.commit_ts))
         time.sleep(1)
-    raise ControlError("the source's archive lacks its latest commits or a base snapshot")
+    lacks_base = newest is not None and newest.last >= position
+    parts = [begun_ns(each.name) / 1e9 for each in archive.items(RANGES)] if lacks_base else []
+    is_stalled = all(abs(time.time() - at) > STALLED_SECONDS_MAX for at in (order.began_at, *parts))
+    message = f"the source's archive lacks {'a base snapshot' if lacks_base else 'its latest commits'}"
+    raise (BackupError if is_stalled else ControlError)(message)
 
 
 def _copy_member(order: CopyOrder, config: Config) -> None:

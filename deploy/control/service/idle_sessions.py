@@ -51,13 +51,12 @@ class IdleSessions:
         """Check whether a session needs the node now, or has sent something or ended since the last call."""
         node, connections = self._node, self._connections
         before, self._seen = self._seen, (len(connections), sum(each.batches for each in connections))
-        if self._moved.is_moving or (self._moved and not node.config.node.is_member):
+        if self._moved.is_moving:
             return True
         if before != self._seen or not connections:
             return before != self._seen
         return (
-            not node.config.node.is_member  # a stateless gateway must renew the lease on its number
-            or (node.http is not None and not node.http.has_only_idle_websockets)
+            (node.http is not None and not node.http.has_only_idle_websockets)
             or any(not each.idle or each.transport.get_write_buffer_size() for each in connections)
             or any(map(_is_in_use, self._clients))
         )

@@ -61,6 +61,7 @@ class Lifecycle:
         self._store = store
         self._supervisor = supervisor
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._began_at: dict[str, float] = {}  # see `CopyOrder`
         self._copying = asyncio.Semaphore(COPIES_MAX)
         self._branching = asyncio.Semaphore(COPIES_MAX)  # a branch must not wait for long replays
 
@@ -106,6 +107,7 @@ class Lifecycle:
         finally:
             if self._tasks.get(identifier) is asyncio.current_task():
                 del self._tasks[identifier]
+                self._began_at.pop(identifier, None)
 
     async def _delete(self, identifier: str) -> None:
         await self._supervisor.remove(identifier)
@@ -205,6 +207,7 @@ class Lifecycle:
             secret_key,
             allows_ranges=own is not None,
             refusal=refusal,
+            began_at=self._began_at.setdefault(cluster.identifier, time.time()),
             archive=archive if isolation is None else without_secrets(archive),
             share=(ranges.position, own.number % ranges.count, ranges.count) if own and ranges else None,
         )

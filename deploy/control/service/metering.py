@@ -167,10 +167,12 @@ class Metering:
             await self.measure()
         earlier, self._own = self._own, {}
         for record in awake:
-            key = record.journal_key
-            count = self._connection_count(record) + (self._own[key].connection_count if key in self._own else 0)
-            is_awake = count > 0 or record.identifier in supervisor.demanded
-            self._own[key] = Use(record.account, accounts.size(key), count, is_awake, self._disk_limits(record))
+            key, count = record.journal_key, self._connection_count(record)
+            is_awake, limits = count > 0 or record.identifier in supervisor.demanded, self._disk_limits(record)
+            if (other := self._own.get(key)) is not None:  # a host may have a member, a gateway and a storage node
+                count, is_awake = count + other.connection_count, is_awake or other.is_awake
+                limits = _lowest([limits, other.limits])
+            self._own[key] = Use(record.account, accounts.size(key), count, is_awake, limits)
         if self._own or earlier:
             self.publish(self._own)
         for record in awake:
@@ -215,8 +217,7 @@ class Metering:
         return self._file_bytes.get(name, 0) + self._metered.get(name, Metered()).temporary_bytes
 
     def _table_bytes(self, record: Cluster) -> int:
-        has_tables = record.membership is None or (record.membership.role == "full" and not record.membership.is_ranged)
-        return self._accounts.size(record.journal_key).size_bytes * has_tables
+        return self._accounts.size(record.journal_key).size_bytes * _has_tables(record)
 
     def _disk_limits(self, record: Cluster) -> Limits:
         """Return what the account's share of this disk allows. A full disk must stop only this host's member."""
@@ -225,7 +226,7 @@ class Metering:
             return Limits()
         own, used = self._disk_bytes[account], self._disk_bytes.total()
         share, size_bytes = accounts.share(account, self._room_bytes + used, used - own), UNLIMITED
-        if accounts.quotas(account).bytes is None and not (record.membership and record.membership.is_ranged):
+        if accounts.quotas(account).bytes is None and _has_tables(record):
             others = max(self._local_bytes[account] - self._table_bytes(record), 0)
             size_bytes = accounts.share(account, self._room_bytes + used) // DISK_COPIES - others
         return Limits(size_bytes, share - own, share + share // 8 - own)
@@ -250,7 +251,7 @@ class Metering:
             found.append(Limits(connections=quotas.connections - max(others, 0)))
         if record.is_suspended:  # its index builds may still run
             found.append(Limits(room_bytes=0, may_deliver=False))
-        return Limits(*map(min, zip(*map(msgspec.structs.astuple, found), strict=True)))
+        return _lowest(found)
 
     def _awake(self, account: str) -> set[str]:
         here = filter(None, map(self._store.get, self._supervisor.demanded))
@@ -309,6 +310,14 @@ class Metering:
             for account, record in largest.items()
             if (limits := self._disk_limits(record)).room_bytes <= 0 or limits.size_bytes <= self._table_bytes(record)
         ]
+
+
+def _has_tables(record: Cluster) -> bool:
+    return record.membership is None or (record.membership.role == "full" and not record.membership.is_ranged)
+
+
+def _lowest(found: list[Limits]) -> Limits:
+    return Limits(*map(min, zip(*map(msgspec.structs.astuple, found), strict=True)))
 
 
 def _bytes_in(directory: Path) -> int:

@@ -25,8 +25,9 @@ SPARE_REFILL_BYTES = 2 << 10
 class QuotaAgent:
     """Works for a started node from now until `finish`."""
 
-    def __init__(self, node: Node, channel: Channel, limits: Limits) -> None:
+    def __init__(self, node: Node, channel: Channel, limits: Limits, earlier_bytes: int) -> None:
         self._node = node
+        self._earlier_bytes = earlier_bytes
         self._channel = channel
         self._wire_limits = node.listener.limits if node.listener is not None else None
         self._sent = Metered()
@@ -46,7 +47,9 @@ class QuotaAgent:
         disk.share_room_bytes = limits.room_bytes if limits.may_deliver else limits.spare_bytes
         disk.share_reserve_bytes = limits.spare_bytes - disk.share_room_bytes
         if node.member is not None:
-            size_bytes = (self._size[1] if self._size else 0) + node.replica.machine.staging.bytes_count
+            size_bytes = (
+                self._size[1] if self._size else self._earlier_bytes
+            ) + node.replica.machine.staging.bytes_count
             # The second half of the reserve is left to the control plane.
             spare_bytes = min(limits.spare_bytes, disk.free_bytes - disk.reserve_bytes // 2)
             room_bytes = min(COPIES * (limits.size_bytes - size_bytes), limits.room_bytes)

@@ -579,6 +579,7 @@ class Supervisor:
             peer_endpoint(self._settings, record.account, each.identifier, each.region) for each in record.peer_clusters
         ]
         start = replace(start, applied_by=self.applied_by(record), peers=tuple(peers), limits=self.limits(record))
+        start = replace(start, size_bytes=self.accounts.size(record.journal_key).size_bytes)
         node = config.node
         key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
         try:

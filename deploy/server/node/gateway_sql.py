@@ -154,6 +154,16 @@ class GatewaySql(SqlPart):
             for region in {region for _, region in self._part.client.status.members} - {"", self.config.node.region}:
                 distant |= await self._part.client.call(SQL_MEMBERS, region)
         await asyncio.gather(self.services.region.join(members, distant), self._find_storage())
+        await self._part.remote.start(self.services.oldest_snapshot)
+
+    async def resume(self) -> None:
+        """Prepare for statements after the cluster has slept. Raise LeaseLost if the node number has been revoked."""
+        lease, deadline = self._part.lease, time.monotonic() + self.config.consensus.join_seconds
+        lease.maintain()
+        while lease.is_renewing and time.monotonic() < deadline:  # other gateways ignore one with an expired lease
+            await asyncio.sleep(10 * _POLL_SECONDS)
+            lease.maintain()
+        await asyncio.gather(self.services.region.join(), self._find_storage())
 
     async def _find_storage(self) -> None:
         router, deadline = self._part.remote.router, time.monotonic() + self.config.consensus.join_seconds
@@ -161,4 +171,3 @@ class GatewaySql(SqlPart):
             for link in router.links.values():  # the view does this only once a second
                 router.connect(link)
             await asyncio.sleep(_POLL_SECONDS)
-        await self._part.remote.start(self.services.oldest_snapshot)

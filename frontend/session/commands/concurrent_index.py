@@ -42,6 +42,7 @@ QUEUED_ROUND_TRIPS = 6
 INDEX_ROOM_FACTOR = 4
 """The room for building an index in one transaction, in sizes of its table. The sort needs a copy of the entries."""
 
+CANCEL_SECONDS_MAX = 30.0
 PAUSE_SECONDS_MAX = 1.0
 POLL_SECONDS_MIN = 0.002
 POLL_SECONDS_MAX = 0.1
@@ -194,9 +195,21 @@ def until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
     except SqlError as error:
         if error.sqlstate == "57014":
             client.services.index_builds.cancel(job.index)
+            # A client that gets an error may repeat the statement, which would convert the rows twice.
+            if job.is_rewrite and (yield from _has_completed(client, job)):
+                return
         raise
     finally:
         awaited.pop(process_id, None)
+
+
+def _has_completed(client: Client, job: Job) -> Generator[float, None, bool]:
+    """Wait for the outcome of a job that is being canceled. Raise 40003 if that remains unknown."""
+    for _ in range(round(CANCEL_SECONDS_MAX / POLL_SECONDS_MAX)):
+        if (found := client.services.index_builds.find(job.index)) is not None and found.job.is_over:
+            return found.job.status == "completed"
+        yield POLL_SECONDS_MAX
+    raise SqlError("40003", f"job {job.job_id} has not stopped yet", hint="Check its status in sys.jobs.")
 
 
 def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float, None, None]:

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from frontend.errors import SqlError, unsupported
 from frontend.offload.tasks import Signal
 from frontend.services.plans.plan_cache import NO_ARGUMENTS
+from frontend.session.commands.audit import note_ddl
 from frontend.session.commands.concurrent_index import until_over
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
 from frontend.sql.ddl.draft import CatalogDraft
@@ -35,6 +36,7 @@ from frontend.transaction.meter import MeteredScan
 from frontend.transaction.schema_checks import row_range
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_buffer import UPDATE
+from journal.event import Outcome, Verdict
 from storage import waiting
 from storage.catalog.objects import Database, Index, Relation, Role, Sequence, Table
 from storage.encoding import keys
@@ -43,7 +45,6 @@ from storage.mvcc.index_jobs import CopiedRows, Job, Rewrite, decode_rewrite, en
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.sql.ddl.environment import Batch
-    from journal.event import Verdict
 
 BATCH_BYTES = 192 << 10
 CHUNK_BYTES = 64 << 10
@@ -104,6 +105,7 @@ def run(client: Client, job: Job, sql: str) -> Generator[Signal, None, None]:
         index_jobs.end_rewrite(environment.transaction, environment.draft, job, copier.rewrite)
 
     yield from client.runner.execute(attempt)
+    note_ddl(client, parsed.statement, sql)  # The session that has submitted the job may be gone.
     yield from client.runner.commit()
 
 
@@ -227,6 +229,8 @@ class BatchCopier:
         # DDL can be preempted at any point, which the journal's client must not be.
         loop.call_soon(client.services.committer.propose, batch, client.context.provenance(), b"", decided)
         waiting.wait(pending)
+        if verdicts[0].outcome in (Outcome.CONFLICT, Outcome.OVERLOADED):  # Another session continues the job.
+            raise SqlError("40001", "a batch of the job could not commit because of other transactions")
         if not verdicts[0].committed:
             raise verdict_error(verdicts[0], client.block.newest.catalog, None, client.context, batch.assigned_id)
         client.block.advance_snapshot()

@@ -5,17 +5,21 @@ Method: call the policies with every combination of the facts that they decide o
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import Counter
 from itertools import product
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from msgspec.structs import replace
 
 from deploy.control.fleet.conversion import full_bytes_max, is_due, next_placement
+from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.placement import Capacity, Disk, plan, to_evict
 from deploy.control.fleet.ranged_copies import with_storage
+from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.scaling import Conditions, Scaler, sessions_to_shed
 from deploy.control.fleet.state import Node, Placement, Slot
 from deploy.control.service.channel import NodeLoad, Shed, StorageState
@@ -180,3 +184,26 @@ def test_members_need_room_and_the_largest_that_can_move_leaves_a_filling_host()
     relieved = capacity(ea1=Disk(500, 1000, "medium"))
     assert to_evict("ea1", sizes, relieved) == ""
     assert to_evict("ea1", {plan(placed("medium"), relieved, 300): 300}, relieved) == "medium"
+
+
+def test_a_gateway_is_woken_once_for_the_jobs_of_one_that_is_down() -> None:
+    for host, down, has_jobs, count in product(("ea1", "ec1"), ("", "eb1", "eb2"), BOTH, (0, 1)):
+        links, supervisor = MagicMock(is_up=down.__ne__), MagicMock(has_lagging_peers=lambda _: False)
+        links.name, supervisor.has_jobs = host, {node.identifier for node in GATEWAYS if has_jobs}.__contains__
+        repair = Repair(ServiceSettings(), MagicMock(), links, MagicMock(), MagicMock(), supervisor, MagicMock(), len)
+        repair._wake_counts["c"] = count
+        is_needed = (host, down, has_jobs, count) == ("ea1", "eb1", True, 0)
+        assert repair._to_wake(CONVERTING) == (GATEWAYS[0] if is_needed else None)
+
+
+@pytest.mark.parametrize("locked_count", range(4))
+def test_a_region_without_its_key_gets_no_new_nodes_and_keeps_no_cluster_awake(locked_count: int) -> None:
+    ranged, control = replace(CONVERTING, layout="ranged"), MagicMock(change=AsyncMock())
+    links = MagicMock(present={it.host: MagicMock(locked=["c"] * (it.number <= locked_count)) for it in MEMBERS})
+    growth: Any = Growth(ServiceSettings(), control, links, *[MagicMock()] * 5)
+    control.state.hosts, growth._scalers = HOSTS, {"c": [Scaler(ServiceSettings(), FULL)]}
+    report = replace(REPORT, storage={node.name: StorageState(1) for node in STORES})
+    for now in (0, 86_400):
+        growth._conditions = MagicMock(return_value=Conditions(now, capacity(), {}, {}, lambda _: REPORT))
+        asyncio.run(growth._scale(ranged, report))
+    assert control.change.called == (not growth._is_settled(ranged, report)) == (locked_count < 3)

@@ -21,10 +21,14 @@ import psycopg
 import pytest
 
 from deploy.control.fleet.state import Placement
+from frontend.services.node_leases import EXPIRY_SECONDS
 from tests.cluster.test_faults import small_disk
-from tests.deploy.control.fleet.fleets import EAST, Described, Fleet, boreal
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet, boreal
 from tests.deploy.control.fleet.test_restoration import destroy
+from tests.deploy.control.fleet.test_restoration import public_path as public_path
 from tests.deploy.control.service.kinesis import ROLES, TARGETS, Target, ids, running_aws
+from tests.deploy.control.service.test_accounts import command
+from tests.deploy.server.keys.places import key_file, mounted_disk
 
 HOST_MB = int(os.environ.get("BOREAL_TEST_HOST_MB", "96"))
 pytestmark = [pytest.mark.release, pytest.mark.timeout(3600 + 15 * HOST_MB)]
@@ -43,9 +47,9 @@ CHECKSUM = "SELECT count(*), sum(id * ('x' || substr(md5(body), 1, 7))::bit(28):
 class Site:
     """A fleet with one cluster, into whose table `bulk` rows are loaded."""
 
-    def __init__(self, fleet: Fleet, resizes: list[Callable[[int], None]]) -> None:
+    def __init__(self, fleet: Fleet, resizes: list[Callable[[int], None]], cluster: Described | None = None) -> None:
         self.fleet, self.resizes, self.began = fleet, resizes, time.monotonic()
-        self.cluster: Described = fleet.client().create_cluster(deletionProtectionEnabled=False)
+        self.cluster: Described = cluster or fleet.client().create_cluster(deletionProtectionEnabled=False)
         self.row_count = self.checksum = 0
         self.run("CREATE TABLE bulk (id bigint PRIMARY KEY, tag int, body bytea); CREATE TABLE t (id int PRIMARY KEY)")
 
@@ -223,3 +227,111 @@ def test_a_grown_cluster_streams_is_metered_and_fills_its_fleet(tmp_path: Path) 
         site.sleep()
         assert site.run("DELETE FROM bulk WHERE id = 1 RETURNING id") == [(1,)]
         site.run("DROP TABLE bulk")
+
+
+@contextlib.contextmanager
+def tenant_site(path: Path) -> Iterator[tuple[Site, Described]]:
+    """Yield an isolated cluster with a standby and a KMS key in each of two regions, and its peer. Host 5 is spare."""
+    keys, witness = [key_file(path / region) for region in (EAST, OHIO)], {"witnessRegion": WEST}
+    with mounted_disk(path, size="6G") as disk:
+        settings = {"backup_target": str(disk.path / "archive"), "kms_keys_allowed": keys, "isolate_accounts": True}
+        for number in range(6):
+            (disk.path / str(number)).mkdir(0o755)
+        with Fleet(disk.path, EAST, OHIO, WEST, EAST, OHIO, EAST, storage_nodes_max=2, **SETTINGS, **settings) as fleet:
+            first = fleet.client().create_cluster(kmsEncryptionKey=keys[0], multiRegionProperties=witness)
+            peers = witness | {"clusters": [first["arn"]]}
+            second = fleet.client(OHIO).create_cluster(kmsEncryptionKey=keys[1], multiRegionProperties=peers)
+            peers = witness | {"clusters": [second["arn"]]}
+            fleet.client().update_cluster(identifier=first["identifier"], multiRegionProperties=peers)
+            fleet.settle()
+            site = Site(fleet, [], first)
+            site.run(f"CREATE TABLE secret AS SELECT '{(mark := 'r7Qx2LmV9zKd')}' AS s")
+            yield site, second
+        assert not disk.readable([mark])
+
+
+def set_quota(site: Site, quota: str) -> None:
+    command(site.fleet.services[min(site.fleet.services)], f"fleet quota {site.cluster['arn'].split(':')[4]} {quota}")
+
+
+def grow_within_a_share(site: Site, peer: Described) -> None:
+    site.run(
+        "CREATE EXTENSION vector; CREATE TABLE v AS SELECT i, ARRAY[i, 0]::vector(2) e FROM generate_series(1, 300) i;"
+        "CREATE INDEX ON v USING hnsw (e vector_l2_ops)"
+    )
+    set_quota(site, "share_percent=2")  # the cluster is converted at 15 MB
+    site.load(9, random_bytes=16)
+    site.wait("storage nodes", lambda: sum(node.state == "member" for node in site.placement.extras) >= 4)
+    site.grow(8, random_bytes=16)
+
+
+def query_both_regions(site: Site, peer: Described) -> None:
+    for cluster in (site.cluster, peer):
+        site.check("in a region", cluster)
+        assert site.run("SELECT i FROM v ORDER BY e <-> '[7.1,0]' LIMIT 3", cluster) == [(7,), (8,), (6,)]
+        report = "SELECT i, count(*), rank() OVER (ORDER BY sum(id)) FROM bulk JOIN v ON i = tag WHERE id <= 5000"
+        assert site.run(f"{report} GROUP BY i ORDER BY i", cluster) == [(i, 5, i) for i in range(1, 301)]
+
+
+def sleep_with_idle_sessions(site: Site, peer: Described) -> None:
+    fleet = site.fleet
+    with fleet.connect(0, site.cluster) as near, fleet.connect(1, peer) as far:
+        far.execute("LISTEN news")
+        for key, seconds in ((-1, 0), (-2, EXPIRY_SECONDS + 10)):
+            site.wait("paused", lambda: len(list(fleet.root.glob(f"*/service/clusters/{'?' * 26}*/wake-at"))) <= 2)
+            time.sleep(seconds)
+            site.wait("waking")
+            near.execute(f"INSERT INTO t VALUES ({key}); NOTIFY news; SELECT pg_advisory_lock(1)")
+            site.wait("awake")
+            assert [each.channel for each in far.notifies(stop_after=1)] == ["news"]
+            assert far.execute("SELECT min(id), pg_try_advisory_lock(1) FROM t").fetchall() == [(key, False)]
+            near.execute("SELECT pg_advisory_unlock(1)")
+
+
+def drain_above_the_quota(site: Site, peer: Described) -> None:
+    def takes_rows() -> bool:
+        with contextlib.suppress(psycopg.errors.DiskFull):
+            return bool(site.run("INSERT INTO secret VALUES (repeat('x', 1000)) RETURNING 1"))
+        return False
+
+    set_quota(site, f"bytes={1 << 20}")
+    site.wait("above the quota", lambda: not takes_rows())
+    host = next(node.host for node in site.placement.extras if (node.slot.region, node.slot.role) == (EAST, "storage"))
+    site.fleet.drain(host)
+    site.wait("drained", lambda: all(node.host != host for node in site.placement.all_nodes))
+    site.fleet.sleep()
+    assert not takes_rows()
+    site.check("after a drain")
+    set_quota(site, f"bytes={1 << 30}")
+    site.wait("below the quota", takes_rows)
+
+
+def lose_all_storage_nodes(site: Site, peer: Described) -> None:
+    site.fleet.sleep()
+    for node in site.placement.extras:
+        [data] = site.fleet.root.glob(f"*/service/clusters/{node.identifier}/data")
+        shutil.rmtree(data)
+    query_both_regions(site, peer)
+
+
+def restart_a_voter(site: Site, peer: Described) -> None:
+    """Take the steps of an upgrade for one host."""
+    fleet = site.fleet
+    fleet.stop(voter := fleet.voter_of(peer))
+    with fleet.connect(0, peer) as session, session.transaction():
+        fleet.wait_for_voter(peer, 5 - voter)
+    site.check("after a takeover", peer)
+    fleet.start(voter)
+    fleet.settle()
+
+
+def test_a_tenant_grows_in_two_regions_and_keeps_its_features(public_path: Path) -> None:
+    with tenant_site(public_path) as (site, peer):
+        grow_within_a_share(site, peer)
+        query_both_regions(site, peer)
+        sleep_with_idle_sessions(site, peer)
+        drain_above_the_quota(site, peer)
+        lose_all_storage_nodes(site, peer)
+        restart_a_voter(site, peer)
+        site.await_copy(branch := site.fleet.branch(site.cluster))
+        site.check("in a branch", branch)
