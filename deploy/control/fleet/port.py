@@ -20,6 +20,8 @@ from journal.pending_connections import PendingConnections
 
 logger = logging.getLogger(__name__)
 
+ACCEPTS_MAX = 32
+"""How many connections are accepted at a time. One by one, a busy host would reach each after its node has given up."""
 PENDING_MAX = 1024
 PENDING_PER_ADDRESS_MAX = 512
 PENDING_SECONDS_MAX = 10.0
@@ -55,11 +57,16 @@ class FleetPort:
         while True:
             try:
                 connected, address = await self._loop.sock_accept(listening)
+                self._tasks.spawn(self._serve(connected, address[0]))
+                for _ in range(ACCEPTS_MAX - 1):
+                    connected, address = listening.accept()
+                    connected.setblocking(False)
+                    self._tasks.spawn(self._serve(connected, address[0]))
+            except BlockingIOError:
+                pass  # the backlog is empty
             except OSError as error:
                 logger.warning("could not accept a connection on the fleet port: %s", error)
                 await asyncio.sleep(_PAUSE_SECONDS)
-                continue
-            self._tasks.spawn(self._serve(connected, address[0]))
             await asyncio.sleep(0)  # a full backlog must not starve the connections that were accepted
 
     async def _serve(self, connected: socket.socket, address: str) -> None:

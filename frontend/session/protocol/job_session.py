@@ -66,4 +66,4 @@ class JobConnection:
             self._is_closed = True
             self._start.cancel()
             self._registry.release(self.startup.process_id)
-            self.session.connection_lost()
+            self.loop.call_soon(self.session.connection_lost)  # The caller may be a function of its own statement.

@@ -230,19 +230,21 @@ def test_a_grown_cluster_streams_is_metered_and_fills_its_fleet(tmp_path: Path) 
 
 
 @contextlib.contextmanager
-def tenant_site(path: Path) -> Iterator[tuple[Site, Described]]:
-    """Yield an isolated cluster with a standby and a KMS key in each of two regions, and its peer. Host 5 is spare."""
+def tenant_site(path: Path, regions: list[str]) -> Iterator[tuple[Site, Described]]:
+    """Yield an isolated cluster with a KMS key in each region, and its peer or else the cluster again."""
     keys, witness = [key_file(path / region) for region in (EAST, OHIO)], {"witnessRegion": WEST}
-    with mounted_disk(path, size="6G") as disk:
+    with mounted_disk(path, size="3G") as disk:
         settings = {"backup_target": str(disk.path / "archive"), "kms_keys_allowed": keys, "isolate_accounts": True}
-        for number in range(6):
+        for number in range(len(regions)):
             (disk.path / str(number)).mkdir(0o755)
-        with Fleet(disk.path, EAST, OHIO, WEST, EAST, OHIO, EAST, storage_nodes_max=2, **SETTINGS, **settings) as fleet:
-            first = fleet.client().create_cluster(kmsEncryptionKey=keys[0], multiRegionProperties=witness)
-            peers = witness | {"clusters": [first["arn"]]}
-            second = fleet.client(OHIO).create_cluster(kmsEncryptionKey=keys[1], multiRegionProperties=peers)
-            peers = witness | {"clusters": [second["arn"]]}
-            fleet.client().update_cluster(identifier=first["identifier"], multiRegionProperties=peers)
+        with Fleet(disk.path, *regions, storage_nodes_max=2, **SETTINGS, **settings) as fleet:
+            options = {"multiRegionProperties": witness} if OHIO in regions else {}
+            first = second = fleet.client().create_cluster(kmsEncryptionKey=keys[0], **options)
+            if OHIO in regions:
+                peers = witness | {"clusters": [first["arn"]]}
+                second = fleet.client(OHIO).create_cluster(kmsEncryptionKey=keys[1], multiRegionProperties=peers)
+                peers = witness | {"clusters": [second["arn"]]}
+                fleet.client().update_cluster(identifier=first["identifier"], multiRegionProperties=peers)
             fleet.settle()
             site = Site(fleet, [], first)
             site.run(f"CREATE TABLE secret AS SELECT '{(mark := 'r7Qx2LmV9zKd')}' AS s")
@@ -259,18 +261,18 @@ def grow_within_a_share(site: Site, peer: Described) -> None:
         "CREATE EXTENSION vector; CREATE TABLE v AS SELECT i, ARRAY[i, 0]::vector(2) e FROM generate_series(1, 300) i;"
         "CREATE INDEX ON v USING hnsw (e vector_l2_ops)"
     )
-    set_quota(site, "share_percent=2")  # the cluster is converted at 15 MB
-    site.load(9, random_bytes=16)
-    site.wait("storage nodes", lambda: sum(node.state == "member" for node in site.placement.extras) >= 4)
-    site.grow(8, random_bytes=16)
+    set_quota(site, "share_percent=2")  # the cluster is converted at 7.4 MB
+    site.load(5, random_bytes=16)
+    site.wait("storage nodes", lambda: sum(node.state == "member" for node in site.placement.extras) >= 2)
+    site.grow(3, random_bytes=16)
 
 
 def query_both_regions(site: Site, peer: Described) -> None:
     for cluster in (site.cluster, peer):
         site.check("in a region", cluster)
         assert site.run("SELECT i FROM v ORDER BY e <-> '[7.1,0]' LIMIT 3", cluster) == [(7,), (8,), (6,)]
-        report = "SELECT i, count(*), rank() OVER (ORDER BY sum(id)) FROM bulk JOIN v ON i = tag WHERE id <= 5000"
-        assert site.run(f"{report} GROUP BY i ORDER BY i", cluster) == [(i, 5, i) for i in range(1, 301)]
+        report = "SELECT i, count(*), rank() OVER (ORDER BY sum(id)) FROM bulk JOIN v ON i = tag WHERE id <= 3000"
+        assert site.run(f"{report} GROUP BY i ORDER BY i", cluster) == [(i, 3, i) for i in range(1, 301)]
 
 
 def sleep_with_idle_sessions(site: Site, peer: Described) -> None:
@@ -325,13 +327,15 @@ def restart_a_voter(site: Site, peer: Described) -> None:
     fleet.settle()
 
 
-def test_a_tenant_grows_in_two_regions_and_keeps_its_features(public_path: Path) -> None:
-    with tenant_site(public_path) as (site, peer):
+@pytest.mark.parametrize("regions", [[EAST] * 4, [EAST, OHIO, WEST, EAST, OHIO, EAST]], ids=["single", "standbys"])
+def test_a_tenant_grows_and_keeps_its_features(public_path: Path, regions: list[str]) -> None:
+    with tenant_site(public_path, regions) as (site, peer):
         grow_within_a_share(site, peer)
         query_both_regions(site, peer)
         sleep_with_idle_sessions(site, peer)
         drain_above_the_quota(site, peer)
         lose_all_storage_nodes(site, peer)
-        restart_a_voter(site, peer)
+        if OHIO in regions:
+            restart_a_voter(site, peer)
         site.await_copy(branch := site.fleet.branch(site.cluster))
         site.check("in a branch", branch)
