@@ -1,25 +1,31 @@
-"""Benchmarks bulk operations on PostgreSQL and Boreal: loading, index builds, pg_dump and pg_restore.
+"""Benchmarks bulk operations on PostgreSQL and Boreal: loads, index builds, large updates, dumps and restores.
 
-    python -m loadtest.bulk                  one million rows
-    python -m loadtest.bulk --rows 100000    a smaller table
+    python -m loadtest.bulk                    one million rows
+    python -m loadtest.bulk --rows 100000      a smaller table
+    python -m loadtest.bulk --against COMMIT   also with an earlier build
 
-For each step, the table shows the CPU time of the server's processes and the client's elapsed time, both in seconds,
-and the ratios between the servers.
+For each step and server, the table shows the CPU time of the server's processes, background work included, and the
+client's elapsed time, both in µs per row. Values are random, so that no cache of converted values hides their cost.
 """
 
 from __future__ import annotations
 
 import argparse
+import random
+import statistics
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
+from datetime import datetime, timedelta
+from functools import lru_cache
 from pathlib import Path
 
 import psycopg
 
-from loadtest.builds import wait_until_idle
-from loadtest.compare import boreal_server, postgresql_server
+from loadtest.builds import checkout, wait_until_idle
+from loadtest.compare import boreal_server, build_server, postgresql_server
 from loadtest.cpu_time import Times, cpu_time_seconds
 from loadtest.postgresql import client
 from loadtest.target import Target
@@ -29,59 +35,64 @@ COLUMNS = (
     "changed timestamptz"
 )
 VALUES_PER_STATEMENT = 1000
+CUSTOMERS = 1000
+ARCHIVE_WAIT_SECONDS = 1.5
+"""A node is idle for up to this long before it archives the versions that a step has superseded."""
 
 Step = Callable[[Target, int, Path], None]
 
 
+def _connect(target: Target) -> psycopg.Connection:
+    return psycopg.connect(host=target.host, port=target.port, user="postgres", dbname="postgres", autocommit=True)
+
+
 def _execute(target: Target, *statements: str) -> None:
-    with psycopg.connect(
-        host=target.host, port=target.port, user="postgres", dbname="postgres", autocommit=True
-    ) as connection:
+    with _connect(target) as connection:
         for statement in statements:
             connection.execute(statement.encode())
 
 
-def _row(number: int) -> tuple[str, ...]:
-    day = f"19{10 + number % 90}-0{1 + number % 9}-1{number % 10}"
-    name, note = f"customer {number * 7919 % 1_000_003}", "as agreed on the telephone " * (number % 3)
-    return (
-        str(number), str(number % 1000), name, f"city {number % 300}", day, f"{number % 10_000}.25", str(number * 31),
-        "t", note, f"{day} 12:00:00+00",
-    )  # fmt: skip
+@lru_cache(1)
+def _batches(rows: int) -> list[str]:
+    """Return the rows in COPY's text format. `id` ascends, and `name` is unique and in random order."""
+    below = random.Random(1).randrange
+
+    def line(number: int) -> str:
+        changed = datetime(2020, 1, 1) + timedelta(microseconds=below(10**14))
+        note = "as agreed on the telephone " * below(3) or "\\N"
+        return (
+            f"{number}\t{below(CUSTOMERS)}\t{below(1 << 64):016x}\tcity {below(300)}\t"
+            f"{changed.date() - timedelta(below(25_000))}\t{below(-(10**5), 10**7) / 100:.2f}\t{below(10**10)}\t"
+            f"{'tf'[below(2)]}\t{note}\t{changed}+00\n"
+        )
+
+    starts = range(0, rows, VALUES_PER_STATEMENT)
+    return ["".join(map(line, range(start, min(start + VALUES_PER_STATEMENT, rows)))) for start in starts]
 
 
-def copy(target: Target, rows: int, _: Path) -> None:
-    """Create a table with ten columns and load it with COPY."""
-    _execute(target, f"CREATE TABLE copied ({COLUMNS})")
-    with (
-        psycopg.connect(
-            host=target.host, port=target.port, user="postgres", dbname="postgres", autocommit=True
-        ) as connection,
-        connection.cursor() as cursor,
-        cursor.copy("COPY copied FROM STDIN") as sink,
-    ):
-        for start in range(0, rows, VALUES_PER_STATEMENT):
-            some = range(start, min(start + VALUES_PER_STATEMENT, rows))
-            sink.write("".join("\t".join(_row(number)) + "\n" for number in some))
+def _load(table: str, *definitions: str) -> Step:
+    def load(target: Target, rows: int, _: Path) -> None:
+        _execute(target, *definitions)
+        with _connect(target) as connection, connection.cursor().copy(f"COPY {table} FROM STDIN".encode()) as sink:
+            for batch in _batches(rows):
+                sink.write(batch)
+
+    return load
+
+
+def _sql(*statements: str) -> Step:
+    return lambda target, rows, directory: _execute(target, *statements)
+
+
+copy = _load("copied", f"CREATE TABLE copied ({COLUMNS})")
 
 
 def insert(target: Target, rows: int, _: Path) -> None:
     """Load a tenth of `rows` into a second table, with INSERT statements of 1,000 rows each."""
     _execute(target, f"CREATE TABLE inserted ({COLUMNS})")
-    for start in range(0, rows // 10, VALUES_PER_STATEMENT):
-        some = range(start, min(start + VALUES_PER_STATEMENT, rows // 10))
-        values = ", ".join("(" + ", ".join(f"'{field}'" for field in _row(number)) + ")" for number in some)
+    for batch in _batches(rows)[::10]:
+        values = "('" + batch[:-1].replace("\t", "', '").replace("\n", "'), ('").replace("'\\N'", "NULL") + "')"
         _execute(target, f"INSERT INTO inserted VALUES {values}")
-
-
-def primary_key(target: Target, rows: int, _: Path) -> None:
-    """Add a primary key to the loaded table with ALTER TABLE."""
-    _execute(target, "ALTER TABLE copied ADD PRIMARY KEY (id)")
-
-
-def index(target: Target, rows: int, _: Path) -> None:
-    """Create an index on a text column of the loaded table."""
-    _execute(target, "CREATE INDEX copied_name ON copied (name)")
 
 
 def dump(target: Target, rows: int, directory: Path) -> None:
@@ -102,14 +113,36 @@ def restore(target: Target, rows: int, directory: Path) -> None:
     )
 
 
-STEPS: dict[str, Step] = {
+PUBLISHED_STEPS: dict[str, Step] = {
     "COPY into a table": copy,
     "Multi-row INSERT": insert,
-    "ADD PRIMARY KEY": primary_key,
-    "CREATE INDEX on a text column": index,
+    "ADD PRIMARY KEY": _sql("ALTER TABLE copied ADD PRIMARY KEY (id)"),
+    "CREATE INDEX on a text column": _sql("CREATE INDEX copied_name ON copied (name)"),
     "pg_dump": dump,
     "pg_restore": restore,
 }
+"""The steps on the benchmark page."""
+
+STEPS = PUBLISHED_STEPS | {
+    "COPY with a key and an index": _load(
+        "indexed", f"CREATE TABLE indexed ({COLUMNS}, PRIMARY KEY (id))", "CREATE INDEX ON indexed (customer)"
+    ),
+    "COPY with random keys and constraints": _load(
+        "checked",
+        "CREATE TABLE customers (id int PRIMARY KEY)",
+        f"INSERT INTO customers SELECT generate_series(0, {CUSTOMERS})",
+        f"CREATE TABLE checked ({COLUMNS}, PRIMARY KEY (visits, id), UNIQUE (name), CHECK (visits >= 0), "
+        "FOREIGN KEY (customer) REFERENCES customers)",
+    ),
+    "INSERT SELECT": _sql(
+        f"CREATE TABLE selected ({COLUMNS}, PRIMARY KEY (id))", "INSERT INTO selected SELECT * FROM indexed"
+    ),
+    "UPDATE of all rows": _sql("UPDATE indexed SET visits = visits + 1", "VACUUM indexed"),
+    "UPDATE of an indexed column": _sql("UPDATE indexed SET customer = customer + 1", "VACUUM indexed"),
+    "Table rewrite": _sql("ALTER TABLE indexed ALTER customer TYPE bigint"),
+    "DELETE of half the rows": _sql("DELETE FROM indexed WHERE is_open", "VACUUM indexed"),
+}
+"""VACUUM is PostgreSQL's background work, which would otherwise fall into a later step."""
 
 
 def measure(step: Step, target: Target, rows: int, directory: Path) -> Times:
@@ -117,9 +150,11 @@ def measure(step: Step, target: Target, rows: int, directory: Path) -> Times:
 
     The CPU time includes the background work that follows the response, such as flushes and compactions.
     """
+    _batches(rows)
     before, began = cpu_time_seconds(target.process), time.perf_counter()
     step(target, rows, directory)
     elapsed_seconds = time.perf_counter() - began
+    time.sleep(ARCHIVE_WAIT_SECONDS)
     wait_until_idle(target)
     return Times(cpu_time_seconds(target.process) - before, elapsed_seconds)
 
@@ -128,21 +163,25 @@ def main() -> None:
     """Run the benchmark from the command line."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.bulk", description="bulk work on both servers")
     parser.add_argument("--rows", type=int, default=1_000_000)
-    rows = parser.parse_args().rows
-    with (
-        tempfile.TemporaryDirectory(prefix="boreal-bulk-") as directory,
-        boreal_server() as boreal,
-        postgresql_server() as postgresql,
-    ):
-        print(f"{'':40} {'Boreal':>9} {'':9} {'PostgreSQL':>10} {'':8} {'ratio':>7}")
-        print(f"{'':40} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
+    parser.add_argument("--against", metavar="COMMIT")
+    given = parser.parse_args()
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-bulk-")))
+        servers = [postgresql_server(), boreal_server()]
+        if given.against:
+            servers.append(build_server(stack.enter_context(checkout(given.against)), "earlier"))
+        targets = [stack.enter_context(server) for server in servers]
+        print(f"{'':38}", *[f"{target.name + ': CPU':>16} {'wall':>7} {'ratio':>6}" for target in targets])
+        ratios, scale = [], 1e6 / given.rows
         for name, step in STEPS.items():
-            ours, theirs = (measure(step, target, rows, Path(directory)) for target in (boreal, postgresql))
-            print(
-                f"{name:40} {ours.processor:9.1f} {ours.wall:9.1f} {theirs.processor:9.1f} {theirs.wall:9.1f} "
-                f"{ours.processor / max(theirs.processor, 0.01):7.1f} {ours.wall / theirs.wall:7.1f}",
-                flush=True,
-            )
+            times = [measure(step, target, given.rows, directory) for target in targets]
+            ratios.append([each.processor / max(times[0].processor, 0.001) for each in times])
+            cells = [
+                f"{each.processor * scale:16.1f} {each.wall * scale:7.1f} {ratio:6.1f}"
+                for each, ratio in zip(times, ratios[-1], strict=True)
+            ]
+            print(f"{name:38}", *cells, flush=True)
+        print(f"{'median':38}", *[f"{statistics.median(column):31.1f}" for column in zip(*ratios, strict=True)])
 
 
 if __name__ == "__main__":

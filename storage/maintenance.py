@@ -49,7 +49,8 @@ async def maintain(
             # The journal moves only the rows of the large events that it has published since the start.
             has_more = view.layers.bound(opened_us + 1) <= opened_us and view.move() > 0
             # A snapshot does not read what its own commit has superseded, so an idle node archives its last commit too.
-            has_more = has_more or view.archive(min(wall_us() - ARCHIVE_AFTER_US, oldest() + 1))
+            if not (has_more or view.layers.is_moving_to_file):
+                has_more = view.archive(min(wall_us() - ARCHIVE_AFTER_US, oldest() + 1))
         except CorruptData as error:
             failed.set_exception(error)
             return

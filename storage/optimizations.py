@@ -132,7 +132,7 @@ class Switches:
         write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
             which does not read them, and their keys are distinct.
         sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend
-            within one table or index, and none is deleted.
+            within one table or index.
         derived_indexes: each storage view computes the entries of a new index from its own rows. The keys are plain
             columns without a collation, the transaction ends with the statement, and there are no storage nodes.
         clustered_keys: store rows under their primary key instead of a row id. The table is empty or is being

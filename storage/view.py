@@ -45,7 +45,7 @@ import msgspec
 from rocksdict import Cache, WriteBatch
 
 from journal.errors import CorruptData, NodeFatal
-from journal.event import JOURNAL_ONLY, Event, Write, WriteKind
+from journal.event import FIRST_TABLE, JOURNAL_ONLY, Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
@@ -91,7 +91,7 @@ BOUNDS_KEY = keys.prefix(0, 13)
 
 _encode = msgspec.msgpack.Encoder().encode
 _flatten = itertools.chain.from_iterable
-_WRITES, _VALUE = attrgetter("writes"), itemgetter(1)
+_WRITES, _KEY, _VALUE = attrgetter("writes"), itemgetter(0), itemgetter(1)
 
 
 class Frontier(NamedTuple):
@@ -424,7 +424,7 @@ class StorageView:
             if txid not in self.derivations:
                 self.derivations[txid] = self._derivation(writes[0])
             writes = self.derivations[txid].advance(len(writes))
-        else:
+        elif writes and min(map(_KEY, writes)) < FIRST_TABLE:
             writes = [write for write in writes if not write[0].startswith(JOURNAL_ONLY)]
         if writes := self._within_bounds(writes):
             self.layers.stage(txid, writes)

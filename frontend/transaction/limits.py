@@ -20,7 +20,12 @@ def disk_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise TransactionTooLarge("53100", f"could not write the transaction's changes to disk: {error}") from error
+        raise disk_error(error) from error
+
+
+def disk_error(error: OSError) -> SqlError:
+    """Return the error of `disk_errors`, for a caller that runs for each row."""
+    return TransactionTooLarge("53100", f"could not write the transaction's changes to disk: {error}")
 
 
 def transaction_too_large(size: int, limit: int) -> SqlError:

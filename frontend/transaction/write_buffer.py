@@ -21,7 +21,7 @@ from weakref import ref
 from sortedcontainers import SortedSet
 
 from frontend.errors import SqlError
-from frontend.transaction.limits import disk_errors, transaction_too_large
+from frontend.transaction.limits import disk_error, disk_errors, transaction_too_large
 from frontend.transaction.locks import STRENGTH_OF_KIND, STRENGTH_OF_LOCK
 from frontend.transaction.meter import Meter, metered_bytes
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
@@ -323,9 +323,11 @@ class WriteBuffer:
 
     def _add_spilled(self, entries: dict[bytes, Write]) -> None:
         writes, undo = self.writes, self.undo
-        assert isinstance(writes, SpilledWrites)
-        with disk_errors():
+        assert type(writes) is SpilledWrites
+        try:
             numbers = writes.add(entries)
+        except OSError as error:
+            raise disk_error(error) from error
         if undo is None:
             return
         if len(undo) > self._marked and undo[-1][0] == _NEW and undo[-1][2].stop == numbers.start:

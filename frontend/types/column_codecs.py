@@ -3,25 +3,30 @@
     column_reader(oid, context)(["1", "2", None])  ──▶  [1, 2, None]
     column_writer(oid, context)([1, 2, None])      ──▶  ["1", "2", None]
 
-Text and ordinary integers need no per-value call. Columns of dates, times, numbers and booleans tend to have few
-distinct values, so each distinct value is converted only once. The type's own functions still define each value's
-meaning, its format and its errors.
+Integers, numerics, dates and timestamps in their usual form are converted by a few library calls for the whole column.
+If any value has another form, the type's own functions convert the column, so they alone define errors. Some types tend
+to have few distinct values, each of which is then converted only once.
 
-Hot path: COPY and long VALUES lists take 0.02 to 0.1 µs per value instead of 0.2 to 1.5 µs.
+Hot path, per value of COPY and of long VALUES lists. Guarded by loadtest/bulk.py.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
+from itertools import repeat
+from operator import add, floordiv, sub
 from typing import Any
+
+import msgspec
 
 from frontend.builtin.registry import unchanged
 from frontend.evaluation.context import Context
 from frontend.types import oids
-from frontend.types.registry import type_by_oid
+from frontend.types.registry import text_encoder, type_by_oid
 
 Texts = Sequence[str | None]
 ColumnReader = Callable[[Texts], Sequence[Any]]
@@ -29,13 +34,16 @@ ColumnReader = Callable[[Texts], Sequence[Any]]
 TEXT_VALUED_TYPES = frozenset({oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING})
 """Types whose values are identical to their text. A length limit is applied by the cast."""
 
-SAFE_DIGIT_COUNTS = {oids.INT2: 4, oids.INT4: 9, oids.INT8: 18}
-"""For each integer type, the number of digits that is always within its range."""
-
 _CACHE_SIZE_MAX = 10_000
 """The size above which a column's cache of distinct values is cleared."""
 
-_PLAIN_NUMBERS = re.compile(r"[0-9]{1,30}+(?:\.[0-9]{1,30}+)?(?> [0-9]{1,30}+(?:\.[0-9]{1,30}+)?)*+")
+_NUMBER = r"(?:-(?=[0.]*+[1-9]))?[0-9]{1,30}+(?:\.[0-9]{1,30}+)?"  # Python has a negative zero.
+_DATE = r"\d\d\d\d-\d\d-\d\d"
+_TIMESTAMP = _DATE + r"[ T]\d\d:\d\d:\d\d(?:\.\d{1,6}+)?"  # Python truncates further digits.
+_OFFSET = r"(?:[-+](?:0\d|1[0-5])(?::[0-5]\d)?|Z)"
+_EPOCH = datetime(2000, 1, 1)
+
+_decode_integers = msgspec.json.Decoder(list[int]).decode
 
 _CACHED_ON_READ = frozenset(
     {oids.BOOL, oids.NUMERIC, oids.FLOAT4, oids.FLOAT8, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ}
@@ -58,12 +66,12 @@ def column_reader(type_oid: int, context: Context, fit: Callable[[Any], Any] | N
     def read(text: str) -> Any:
         return parse(text, -1, context)
 
-    if type_oid in SAFE_DIGIT_COUNTS and fit is None:
-        return partial(_read_integers, read, SAFE_DIGIT_COUNTS[type_oid])
-    if type_oid == oids.NUMERIC and fit is None:
-        return partial(_read_numbers, read)
     whole = _both(read, fit)
-    return _ValueCache(whole).of_each if type_oid in _CACHED_ON_READ else partial(_each, whole)
+    general = _ValueCache(whole).of_each if type_oid in _CACHED_ON_READ else partial(_each, whole)
+    usual = _USUAL_READERS.get(type_oid)
+    if usual is None:
+        return general
+    return partial(_convert, usual if fit is None else lambda texts: [*map(fit, usual(texts))], general)
 
 
 def each(read: Callable[[Any], Any], fit: Callable[[Any], Any] | None) -> ColumnReader:
@@ -98,34 +106,53 @@ def _each(function: Callable[[Any], Any], values: Sequence[Any]) -> Sequence[Any
     return [None if value is None else function(value) for value in values]
 
 
-def _read_integers(read: Callable[[str], Any], digits_max: int, texts: Texts) -> Sequence[Any]:
-    if None not in texts:
-        together = "".join(texts)  # type: ignore[arg-type]
-        if together.isdigit() and together.isascii():
-            try:
-                numbers = list(map(int, texts))  # type: ignore[arg-type]
-            except ValueError:  # A field is empty or has thousands of digits.
-                return _each(read, texts)
-            if max(numbers) < 10**digits_max:
-                return numbers
-    return [
-        None
-        if text is None
-        else int(text)
-        if len(text) <= digits_max and text.isdigit() and text.isascii()
-        else read(text)
-        for text in texts
-    ]
+def _convert(usual: Callable[[Any], list[Any]], general: ColumnReader, column: Sequence[Any]) -> Sequence[Any]:
+    """Convert the values other than NULL with `usual`, or the column with `general` if that rejects any of them."""
+    given = [value for value in column if value is not None] if None in column else column
+    try:
+        found = usual(given) if given else []
+    except (ValueError, OverflowError, msgspec.DecodeError):
+        return general(column)
+    if given is column:
+        return found
+    rest = iter(found)
+    return [None if value is None else next(rest) for value in column]
 
 
-def _read_numbers(read: Callable[[str], Any], texts: Texts) -> Sequence[Any]:
-    given = [text for text in texts if text is not None] if None in texts else texts
-    joined = " ".join(given)  # type: ignore[arg-type]
-    # A space inside a field would be mistaken for a separator.
-    if joined.count(" ") != len(given) - 1 or _PLAIN_NUMBERS.fullmatch(joined) is None:
-        return _each(read, texts)
-    return list(map(Decimal, texts)) if given is texts else [None if text is None else Decimal(text) for text in texts]  # type: ignore[arg-type]
+def _read_integers(bits: int, texts: Sequence[str]) -> list[int]:
+    joined = ",".join(texts)
+    numbers = _decode_integers(f"[{joined}]") if joined.count(",") < len(texts) else []
+    if not numbers or max(max(numbers), ~min(numbers)) >> (bits - 1):
+        raise ValueError("a field is not one integer of the type")
+    return numbers
 
+
+def _require_form(form: str, texts: Sequence[str]) -> Sequence[str]:
+    joined = ",".join(texts) + ","
+    if joined.count(",") != len(texts) or re.fullmatch(f"(?a)(?>{form},)*+", joined) is None:
+        raise ValueError("a field has another form")
+    return texts
+
+
+def _read_dates(texts: Sequence[str]) -> list[int]:
+    dates = map(date.fromisoformat, _require_form(_DATE, texts))
+    return [*map(sub, map(date.toordinal, dates), repeat(_EPOCH.toordinal()))]
+
+
+def _read_timestamps(form: str, epoch: datetime, texts: Sequence[str]) -> list[int]:
+    times = map(datetime.fromisoformat, _require_form(form, texts))
+    return [*map(floordiv, map(sub, times, repeat(epoch)), repeat(timedelta.resolution))]
+
+
+_USUAL_READERS: dict[int, Callable[[Sequence[str]], list[Any]]] = {
+    oids.INT2: partial(_read_integers, 16),
+    oids.INT4: partial(_read_integers, 32),
+    oids.INT8: partial(_read_integers, 64),
+    oids.NUMERIC: lambda texts: [*map(Decimal, _require_form(_NUMBER, texts))],
+    oids.DATE: _read_dates,
+    oids.TIMESTAMP: partial(_read_timestamps, _TIMESTAMP, _EPOCH),
+    oids.TIMESTAMPTZ: partial(_read_timestamps, _TIMESTAMP + _OFFSET, _EPOCH.replace(tzinfo=UTC)),
+}
 
 ColumnWriter = Callable[[Sequence[Any]], Sequence[str | None]]
 
@@ -137,7 +164,7 @@ ALWAYS_PLAIN = frozenset(
 )  # fmt: skip
 """Types whose text never contains control characters or backslashes."""
 
-_CACHED_ON_WRITE = frozenset({oids.BOOL, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ})
+_CACHED_ON_WRITE = frozenset({oids.BOOL, oids.DATE, oids.TIME})
 """Types for which equal values have identical text. Not numeric or float: 1.0 equals 1.00, and 0 equals -0."""
 
 _WHOLE_NUMBERS = frozenset({oids.INT2, oids.INT4, oids.INT8, oids.OID})
@@ -152,21 +179,30 @@ def column_writer(type_oid: int, context: Context) -> ColumnWriter:
     def write(value: Any) -> str:
         return output(value, context)
 
+    general = _ValueCache(write).of_each if type_oid in _CACHED_ON_WRITE else partial(_each, write)
     if type_oid in _WHOLE_NUMBERS:
-        return _write_integers
+        return partial(_convert, _write_integers, general)
     if type_oid == oids.NUMERIC:  # Also accepts the stored form, which is Python's text for the number.
-        return partial(_write_numbers, write)
-    return _ValueCache(write).of_each if type_oid in _CACHED_ON_WRITE else partial(_each, write)
+        return partial(_convert, _write_numbers, each(Decimal, write))
+    if type_oid == oids.DATE and context.date_style[0] == "ISO":
+        return partial(_convert, _write_dates, general)
+    if type_oid in (oids.TIMESTAMP, oids.TIMESTAMPTZ):
+        encode = text_encoder(type_oid, context)
+        return partial(_convert, lambda values: [*map(bytes.decode, map(encode, values))], general)
+    return general
 
 
-def _write_integers(values: Sequence[Any]) -> Sequence[str | None]:
-    return [None if value is None else str(value) for value in values] if None in values else list(map(str, values))
+def _write_integers(values: Sequence[int]) -> list[str]:
+    return msgspec.json.encode(values)[1:-1].decode().split(",")
 
 
-def _write_numbers(write: Callable[[Any], str], values: Sequence[Any]) -> Sequence[str | None]:
-    """Format numerics with `str`, which matches PostgreSQL except for tiny values, where it uses an exponent."""
-    if None not in values:
-        texts = list(map(str, values))
-        if "E" not in "".join(texts):
-            return texts
-    return [None if value is None else write(Decimal(value)) for value in values]
+def _write_dates(values: Sequence[int]) -> list[str]:
+    dates = [*map(date.fromordinal, map(add, values, repeat(_EPOCH.toordinal())))]
+    return msgspec.json.encode(dates)[2:-2].decode().split('","')
+
+
+def _write_numbers(values: Sequence[Any]) -> list[str]:
+    texts = [*map(str, values)]
+    if "E" in "".join(texts):
+        raise ValueError("Python writes a tiny value with an exponent")
+    return texts

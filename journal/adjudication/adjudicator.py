@@ -163,14 +163,14 @@ def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, l
     """
     strongest: dict[bytes, int] = {}
     keys_count = 0
-    # A fragment has few distinct relations and write kinds, so the only Python work per write is slicing its key.
-    # Fragments that contain only unchecked index entries skip even that.
-    kinds = {kind for _, _, kind in writes}
-    strengths = {STRENGTH[kind] for kind in kinds}
-    if len(strengths) == 1 and strengths != {NONE}:
-        keys_count = len(writes)
-        strongest = dict.fromkeys([key[:RELATION_BYTES] for key, _, _ in writes], *strengths)
-    elif strengths - {NONE}:
+    # Most fragments write one relation, and then need no Python work per key.
+    kinds = [kind for _, _, kind in writes]
+    checked = {kind for kind in set(kinds) if STRENGTH[kind]}
+    written = [key for key, _, _ in writes] if checked else []
+    if checked and (prefix := min(written)[:RELATION_BYTES]) == max(written)[:RELATION_BYTES]:
+        keys_count = sum(map(kinds.count, checked))
+        strongest[prefix] = max([STRENGTH[kind] for kind in checked])
+    elif checked:
         for (prefix, kind), times in Counter([(key[:RELATION_BYTES], kind) for key, _, kind in writes]).items():
             strength = STRENGTH[kind]
             if strength:

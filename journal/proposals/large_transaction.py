@@ -184,7 +184,7 @@ class LargeTransaction:
             writes = decode_writes(writes.packed)
         for some in self._divided(writes):
             if self._refused is None:
-                await self._send(pack(some), [])
+                await self._send(pack(some), [], some)
         for start in range(0, len(pending), _LOCKS_PER_FRAGMENT):
             as_writes = [(key, b"", kind) for key, kind in pending[start : start + _LOCKS_PER_FRAGMENT]]
             for some in self._divided(as_writes):
@@ -325,12 +325,14 @@ class LargeTransaction:
         if blocks:
             await self._send(PackedWrites(encode_writes([]), 0, 0, blocks), [], is_last=True)
 
-    async def _send(self, writes: PackedWrites, locks: list[Lock], *, is_last: bool = False) -> None:
+    async def _send(
+        self, writes: PackedWrites, locks: list[Lock], decoded: list[Write] | None = None, *, is_last: bool = False
+    ) -> None:
         if not is_last:
             self._keys_count += writes.keys_count
             self._note_system_keys(writes, locks)
             if writes.keys_count and not writes.is_private and self._hashes is not None:
-                self._hash_keys(decode_writes(writes.packed), locks)
+                self._hash_keys(decoded or decode_writes(writes.packed), locks)
         self._bytes += len(writes.packed)
         if self._bytes > self._bytes_max:
             self._refused = Verdict(

@@ -233,7 +233,10 @@ def _on_new_servers(
 def _bulk(sizes: Sizes) -> Iterator[Measurement]:
     def measure(target: Target) -> dict[str, Times]:
         with tempfile.TemporaryDirectory(prefix="boreal-bulk-") as place:
-            return {name: bulk.measure(step, target, sizes.bulk_rows, Path(place)) for name, step in bulk.STEPS.items()}
+            return {
+                name: bulk.measure(step, target, sizes.bulk_rows, Path(place))
+                for name, step in bulk.PUBLISHED_STEPS.items()
+            }
 
     for name, times in _on_new_servers(measure, sizes.rounds):
         yield _elapsed(name, times, "s")

@@ -1,7 +1,7 @@
 """The write buffer of a large transaction: the first part in memory, the rest spilled to a private RocksDB database.
 
     Transaction ──writes[key]──▶ in memory? ──yes─▶ dict
-                                     └─ no ──▶ files       key ──▶ kind, number, value      0xff + number ──▶ key
+                                     └─ no ──▶ files       key ──▶ kind, number, value      0xff + group ──▶ keys
 
 A transaction keeps its writes in a dict until they reach `memory_bytes_max`. `SpilledWrites` then replaces the dict,
 and new keys go to disk. Spilled keys get sequence numbers, because an event lists its writes in their original order.
@@ -20,13 +20,14 @@ import shutil
 import struct
 import weakref
 from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping, MutableMapping
-from itertools import count, islice
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryFile
 from threading import Thread
 from typing import IO, Any, Protocol
 from weakref import WeakValueDictionary
 
+import msgspec
 from rocksdict import Cache, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
 from storage import steps
@@ -44,14 +45,14 @@ ROLLED_BACK = -1
 """Stands in for the WriteKind in a forked worker to mark a write that was rolled back."""
 
 _ORDER = b"\xff"
-"""Prefix of the records that map sequence numbers to keys. No storage key starts with it."""
+"""Prefix of the records that list the keys of each `GROUP_KEYS` sequence numbers. No storage key starts with it."""
 
 _END = b"\xff" * 10
 """A sentinel key that sorts after all others, so that a scan can distinguish its end from a read error."""
 
 _HEAD = struct.Struct(">BQ")
 _NUMBER = struct.Struct(">Q")
-_STEP_KEYS = 500
+GROUP_KEYS = 128
 _MEMTABLE_BYTES = 32 << 20
 _CACHE_BYTES, _BLOCK_BYTES = 32 << 20, 4 << 10  # RocksDB's defaults
 _CHECK_BYTES = 256 << 10  # spilled between two checks of the free disk space
@@ -140,6 +141,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         options.create_if_missing(True)
         options.set_write_buffer_size(_MEMTABLE_BYTES)
         options.set_max_write_buffer_number(4)
+        options.set_memtable_prefix_bloom_ratio(0.02)  # most lookups are for new keys
+        options.set_memtable_whole_key_filtering(True)
         options.set_max_open_files(-1)
         options.set_compression_type(DBCompressionType.lz4())
         # The default cache has locks, which a compaction could hold during a fork.
@@ -159,6 +162,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self._count = 0  # number of keys on disk
         self._value_bytes_max = 1  # of the longest value that was written to disk
         self.next_number = 0
+        self._group: list[bytes] = []  # the keys of the latest sequence numbers, which have no record yet
         self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by table or index prefix
         self._is_worker = False
         first = WriteBatch(raw_mode=True)
@@ -205,8 +209,9 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             raise KeyError(key)
         return found
 
-    def __contains__(self, key: object) -> bool:
-        return isinstance(key, bytes) and self.get(key) is not None
+    def __contains__(self, key: Any) -> bool:
+        found = self.memory.get(key)
+        return self._stored(key) is not None if found is None else found[1] != ROLLED_BACK
 
     def __len__(self) -> int:
         return len(self.memory) + self._count
@@ -244,23 +249,33 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         """Return an iterator over all writes, in the order in which their keys were first written."""
         return self._pairs()
 
-    def _step_keys(self) -> int:
-        """Return how many values may be read from disk in one call."""
-        return min(_STEP_KEYS, steps.BYTES_MAX // self._value_bytes_max + 1)
+    def _numbered(self, numbers: range) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield (first sequence number, keys) in steps whose values may be read from disk in one call."""
+        step = steps.BYTES_MAX // self._value_bytes_max + 1
+        number = numbers.start
+        while number < numbers.stop:
+            group, start = divmod(number, GROUP_KEYS)
+            keys = self._group
+            if group < self.next_number // GROUP_KEYS:
+                keys = msgspec.msgpack.decode(self._read([_ORDER + _NUMBER.pack(group)])[0])
+            keys = keys[start : start + min(step, numbers.stop - number)]
+            yield number, keys
+            number += len(keys)
+
+    def _read(self, keys: list[bytes]) -> Any:
+        try:
+            return self._database.get(keys)
+        except Exception as error:  # rocksdict raises plain Exception for all errors
+            raise unreadable() from error
 
     def _pairs(self) -> Iterator[tuple[bytes, Write]]:
         yield from self.memory.items()
-        get = self._database.get
-        numbers = self._database.items(from_key=_ORDER)
-        some: list[tuple[bytes, bytes]] = []
-        while not some or some[-1][0] != _END:
-            some = list(islice(numbers, self._step_keys()))
-            if not some:
-                raise unreadable()
-            for (order, key), stored in zip(some, get([key for _, key in some]), strict=True):
+        head, size = _HEAD.unpack_from, _HEAD.size
+        for first, keys in self._numbered(range(self.next_number)):
+            for number, key, stored in zip(count(first), keys, self._read(keys)):
                 # A key that was rolled back and written again is yielded at its later sequence number.
-                if stored is not None and stored[1 : _HEAD.size] == order[1:]:
-                    yield key, (stored[_HEAD.size :], stored[0])
+                if stored is not None and head(stored)[1] == number:
+                    yield key, (stored[size:], stored[0])
 
     # ── batch operations ───────────────────────────────────────────────────────────────────────────────────────────
 
@@ -272,18 +287,27 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         number = first = self.next_number
         for key, (value, kind) in entries.items():
             put(key, _HEAD.pack(kind, number) + value)
-            put(_ORDER + _NUMBER.pack(number), key)
             if len(value) > self._value_bytes_max:
                 self._value_bytes_max = len(value)
             number += 1
             place = key[:_PLACE]
             if key > last.get(place, b""):
                 last[place] = key
+        ungrouped = None
+        if len(self._group) + len(entries) >= GROUP_KEYS:
+            ungrouped = [*self._group, *entries]
+            for group in range(first // GROUP_KEYS, number // GROUP_KEYS):
+                put(_ORDER + _NUMBER.pack(group), msgspec.msgpack.encode(ungrouped[:GROUP_KEYS]))
+                del ungrouped[:GROUP_KEYS]
         self._unchecked_bytes += batch.size_in_bytes()
         if self._unchecked_bytes > _CHECK_BYTES:
             self._unchecked_bytes = 0
             self.require_room()
         self._write(batch)
+        if ungrouped is None:
+            self._group += entries
+        else:
+            self._group = ungrouped
         self.next_number = number
         self._count += number - first
         return range(first, number)
@@ -293,10 +317,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
         All later changes to those keys must already be rolled back, which may have given them other sequence numbers.
         """
-        step = self._step_keys()
-        for start in range(numbers.start, numbers.stop, step):
-            orders = [_ORDER + _NUMBER.pack(number) for number in range(start, min(start + step, numbers.stop))]
-            keys = self._database.get(orders)
+        for _, keys in self._numbered(numbers):
             if self._is_worker:
                 self.memory.update(dict.fromkeys(keys, (b"", ROLLED_BACK)))
                 continue
@@ -373,7 +394,7 @@ class _Keys(KeysView[bytes]):
         self._writes = writes
 
     def isdisjoint(self, other: Iterable[Any]) -> bool:
-        return not any(key in self._writes for key in other)
+        return not any(map(self._writes.__contains__, other))
 
 
 class _Range:

@@ -13,7 +13,7 @@ same as with ordinary writes, and older versions are never touched.
 A crash loses nothing. When the storage view is opened, the moves of published layers start over and unpublished
 layers are deleted. If such a transaction did commit, its event is delivered again with all its writes.
 
-Keys that ascend bypass the memtable, both when they are staged and when they are moved (`storage.mvcc.sorted_loads`).
+Writes are staged, counted and moved in sorted runs, which may bypass the memtable (`storage.mvcc.sorted_loads`).
 
 **Direct loads.** Most large transactions fill a key prefix that they created themselves: a new, truncated or rewritten
 table, or a new index. No reader can reach that prefix until the event adds it to the catalog, and older snapshots never
@@ -31,9 +31,11 @@ row is written there (`evict_direct_loads`).
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, compress
+from operator import add, itemgetter, not_
 from typing import Any
 
 import msgspec
@@ -51,15 +53,16 @@ from storage.encoding.versions import (
     SENTINEL,
     damage,
     inverted,
+    read_options,
     stored_between,
     stored_under,
     write_batch,
 )
 from storage.mvcc.deleted_ranges import DeletedRange, DeletedRanges
-from storage.mvcc.logical_sizes import Sizes, add_bytes, bytes_of, total_of
-from storage.mvcc.row_counts import tally_of, tally_of_kinds
+from storage.mvcc.logical_sizes import Sizes, bytes_of, total_of
+from storage.mvcc.row_counts import tally_of_kinds
 from storage.mvcc.scans import PinnedDatabase, StagedLayer
-from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished
+from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished, split_runs
 from storage.mvcc.store import VersionedStore
 from storage.mvcc.value_store import ValueWriter, needs_writer
 from storage.optimizations import ENABLED
@@ -85,6 +88,10 @@ A storage view replaces the kinds PIECE and DERIVE before it stores anything.
 ROWS_PER_STEP = 500
 """Maximum number of rows moved per step, which takes one to two milliseconds."""
 
+_LOADS_MAX = 16
+"""A run continues a load only if it is at least one part in this many of its batch, which bounds the open files."""
+
+_KEY = itemgetter(0)
 _KIND_BYTES = tuple(bytes([kind]) for kind in range(WriteKind.PIECE))
 _MOVED_PART = 1 << 32
 """First record number in the garbage queue for moved rows. Lower numbers derive from the event's part numbers."""
@@ -99,9 +106,9 @@ decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 class _Staged:
     """The staged writes of one uncommitted transaction."""
 
-    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "loader", "prefix", "sizes", "tally")
+    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "loaders", "loading", "prefix", "sizes", "tally")
 
-    def __init__(self, number: int, loader: SortedLoader) -> None:
+    def __init__(self, number: int) -> None:
         self.prefix = _prefix(number)
         self.joiner = ChunkAssembler()
         self.catalog: list[Write] = []  # not staged: catalog reads do not consult layers
@@ -109,7 +116,8 @@ class _Staged:
         self.sizes: defaultdict[bytes, int] = defaultdict(int)  # see storage.mvcc.logical_sizes
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly
         self.has_layer = False  # some rows went to the layer
-        self.loader = loader  # has the latest writes, if they ascend
+        self.loaders: dict[bytes, SortedLoader] = {}  # by table or index prefix
+        self.loading: set[bytes] = set()  # the prefixes in the latest batch; only their loaders may have pending keys
 
     def direct_loads(self) -> list[bytes]:
         """Return the key prefixes that the transaction loads directly."""
@@ -144,7 +152,8 @@ class StagedWrites:
         self._count = 0
         self._moving: Any = None  # an iterator over the steps of the oldest layer
         self._moved = self.moved_bytes = 0
-        self._mover = SortedLoader(database, options, "move")
+        self._mover, self._mover_place = SortedLoader(database, options, "move"), b""
+        self._loaded_bytes: dict[bytes, Sizes] = {}  # by published layer, unless it is from before a restart
         self.store = VersionedStore(database)
 
     def stage(self, txid: int, writes: list[Write]) -> None:
@@ -152,93 +161,71 @@ class StagedWrites:
         staged = self._staged.get(txid)
         if staged is None:
             self._count += 1
-            loader = SortedLoader(self._database, self._options, str(self._count))
-            staged = self._staged[txid] = _Staged(self._count, loader)
-        prefix = staged.prefix
-        is_in_place = staged.is_in_place
+            staged = self._staged[txid] = _Staged(self._count)
         whole = staged.joiner.join(writes)
-        if whole and needs_writer(whole):
-            whole = self._stage_values(txid, staged, whole)
-        if not whole or (ENABLED.sorted_loads and self._stage_sorted(staged, whole)):
+        if not whole:
             return
-        staged.loader.finish()
-        batch = WriteBatch(raw_mode=True)
-        put = batch.put
-        places = {key[: keys.PREFIX_LENGTH] for key, _, _ in whole}
-        for place in places - is_in_place.keys():
-            is_in_place[place] = self._reserve_direct_load(place, txid, batch)
-        kinds = _KIND_BYTES
-        in_place = [is_in_place[place] for place in places]
-        if _CATALOG_PREFIX not in places and not any(in_place):  # common case: writes to an existing table
-            for key, value, kind in whole:
-                put(prefix + key, value + kinds[kind])
-            staged.has_layer = True
-        elif all(in_place):
-            for key, value, _ in whole:
-                if value:
-                    put(key + DIRECT_LOAD_SUFFIX, value)
-                else:
-                    batch.delete(key + DIRECT_LOAD_SUFFIX)
-        else:
-            self._put_each(whole, staged, batch)
-        staged.tally.update(tally_of(whole))
-        add_bytes(staged.sizes, whole)
-        write_batch(self._database, batch)
+        ordered = sorted(whole, key=_KEY)  # The sort is stable, so the last write of a key still wins.
+        written, values, kinds = zip(*ordered, strict=True)
+        runs = dict(split_runs(written))
+        if new := runs.keys() - staged.is_in_place.keys():
+            batch = WriteBatch(raw_mode=True)
+            for place in new:
+                staged.is_in_place[place] = self._reserve_direct_load(place, txid, batch)
+                name = f"{place.hex()}-{int.from_bytes(staged.prefix[keys.PREFIX_LENGTH :])}"
+                staged.loaders[place] = SortedLoader(
+                    self._database, self._options, name, is_layer=not staged.is_in_place[place]
+                )
+            write_batch(self._database, batch)
+        for place in staged.loading - runs.keys():
+            staged.loaders[place].finish()
+        staged.loading = set(runs)
+        if needs_writer(ordered):
+            values = tuple(self._stage_values(staged, ordered))
+        for place, run in runs.items():
+            staged.tally.update(tally_of_kinds(place, kinds[run]))
+            if place == _CATALOG_PREFIX:
+                staged.catalog += [write for write in whole if write[0].startswith(place)]
+            else:
+                may_load = _may_load(place) and (run.stop - run.start) * _LOADS_MAX >= len(whole)
+                self._stage_run(staged, written[run], values[run], kinds[run], may_load)
 
-    def _stage_values(self, txid: int, staged: _Staged, writes: list[Write]) -> list[Write]:
-        """Return the writes with stubs for directly loaded rows, and count the bytes that stubs and patches leave out.
+    def _stage_values(self, staged: _Staged, writes: list[Write]) -> Iterator[bytes]:
+        """Yield the values with stubs for directly loaded rows, and count the bytes that stubs and patches leave out.
 
         A layer has its rows as they are in the event, because their commit timestamp is not known yet.
         """
-        batch = WriteBatch(raw_mode=True)
-        for place in {key[: keys.PREFIX_LENGTH] for key, _, _ in writes} - staged.is_in_place.keys():
-            staged.is_in_place[place] = self._reserve_direct_load(place, txid, batch)
-        write_batch(self._database, batch)
-        writer, found = ValueWriter(self._database, ()), []
-        for key, value, kind in writes:
+        writer = ValueWriter(self._database, ())
+        for key, value, _ in writes:
             place = key[: keys.PREFIX_LENGTH]
             stored = writer.store(key, value, 0) if staged.is_in_place[place] and value < MARK else value
             if stored >= MARK:
                 staged.sizes[place] += logical_bytes(key, stored) - len(stored)
-            found.append((key, stored, kind))
-        return found
+            yield stored
 
-    def _stage_sorted(self, staged: _Staged, writes: list[Write]) -> bool:
-        """Store the writes and return True if they are ascending rows or entries of one table or index."""
-        place = writes[0][0][: keys.PREFIX_LENGTH]
-        if place < _FIRST_USER_PREFIX or place not in staged.is_in_place or not writes[-1][0].startswith(place):
-            return False
-        written, values, kinds = zip(*writes, strict=True)
-        is_in_place = staged.is_in_place[place]
-        prefix, suffix = (b"", DIRECT_LOAD_SUFFIX) if is_in_place else (staged.prefix, b"")
-        stored = [prefix + key + suffix for key in written]
-        if not (all(values) and keys.is_ascending(stored)):
-            return False
-        added = len(prefix) + len(suffix)  # bytes per write that its logical size does not count
-        if not is_in_place:
-            values, added = tuple([value + _KIND_BYTES[kind] for _, value, kind in writes]), added + 1
+    def _stage_run(
+        self, staged: _Staged, written: Sequence[bytes], values: Sequence[bytes], kinds: Sequence[int], may_load: bool
+    ) -> None:
+        """Store and measure the sorted writes to one table or index."""
+        place, prefix = written[0][: keys.PREFIX_LENGTH], staged.prefix
+        loader = staged.loaders[place]
+        deleted = [] if all(values) else [*compress(written, map(not_, values))]
+        if staged.is_in_place[place]:
+            stored = [key + DIRECT_LOAD_SUFFIX for key in written]
+            size = loader.add(stored, values, may_load=may_load and not deleted) - len(DIRECT_LOAD_SUFFIX) * len(stored)
+            if deleted:  # There is no older version for a tombstone to hide.
+                batch = WriteBatch(raw_mode=True)
+                for key, value in dict(zip(stored, values, strict=True)).items():
+                    if not value:
+                        batch.delete(key)
+                write_batch(self._database, batch)
+        else:
+            stored = [prefix + key for key in written]
+            marked = [*map(add, values, [_KIND_BYTES[kind] for kind in kinds])]
+            size = loader.add(stored, marked, may_load=may_load) - (len(prefix) + 1) * len(stored)
             staged.has_layer = True
-        size = staged.loader.add(prefix + place, stored, values)
-        staged.tally.update(tally_of_kinds(place, kinds))
-        staged.sizes[place] += total_of(len(stored), size - added * len(stored))
-        return True
-
-    def _put_each(self, writes: list[Write], staged: _Staged, batch: WriteBatch) -> None:
-        """Route each write by its key prefix: to its final key, to the catalog writes or to the layer."""
-        put, prefix, is_in_place = batch.put, staged.prefix, staged.is_in_place
-        for write in writes:
-            key, value, kind = write
-            place = key[: keys.PREFIX_LENGTH]
-            if is_in_place[place]:
-                if value:
-                    put(key + DIRECT_LOAD_SUFFIX, value)
-                else:
-                    batch.delete(key + DIRECT_LOAD_SUFFIX)
-            elif place == _CATALOG_PREFIX:
-                staged.catalog.append(write)
-            else:
-                put(prefix + key, value + _KIND_BYTES[kind])
-                staged.has_layer = True
+        if len(deleted) < len(written):
+            staged.sizes[place] += total_of(len(written) - len(deleted), size - sum(map(len, deleted)))
 
     def _reserve_direct_load(self, place: bytes, txid: int, batch: WriteBatch) -> bool:
         """Reserve the prefix `place` for a direct load by the transaction, and return whether that succeeded.
@@ -276,8 +263,7 @@ class StagedWrites:
             for place in loaded:
                 staged = self._staged[self.direct_loaders[place]]
                 staged.is_in_place[place] = False
-                if staged.loader.place == place:
-                    staged.loader.discard()
+                staged.loaders[place].discard()
             batch = WriteBatch(raw_mode=True)
             self._clear(loaded, batch)
             write_batch(self._database, batch)
@@ -289,7 +275,8 @@ class StagedWrites:
         """
         staged = self._staged.get(txid)
         if staged is not None:
-            staged.loader.discard()
+            for loader in staged.loaders.values():
+                loader.discard()
             batch = WriteBatch(raw_mode=True)
             in_layer = [total for place, total in staged.sizes.items() if not staged.is_in_place.get(place)]
             self.deleted.delete_prefix(batch, staged.prefix, bytes_of(sum(in_layer)))
@@ -341,7 +328,8 @@ class StagedWrites:
             (the transaction's remaining writes, (key, value) bookkeeping records that locate the stored rows). The
                 caller must write both atomically with the record that `event` has been applied.
         """
-        self._staged[event.txid].loader.finish()
+        for loader in self._staged[event.txid].loaders.values():
+            loader.finish()
         staged = self._staged.pop(event.txid)
         prefix = staged.prefix
         last = staged.joiner.join(event.writes)
@@ -358,6 +346,7 @@ class StagedWrites:
             is_in_place = staged.is_in_place.get(key[: keys.PREFIX_LENGTH])
             batch.delete(key + DIRECT_LOAD_SUFFIX if is_in_place else prefix + key)
         if staged.has_layer:
+            self._loaded_bytes[prefix] = {place: loader.total_bytes for place, loader in staged.loaders.items()}
             batch.put(prefix, b"")
             batch.put(prefix + SENTINEL, b"")
             records.append((PUBLISHED_PREFIX + commit_ts, prefix))
@@ -386,34 +375,15 @@ class StagedWrites:
         pairs = next(self._moving, None)
         if pairs is None:
             raise damage(self._database, layer.prefix)
-        if ENABLED.sorted_loads and self._move_sorted(layer, pairs):
-            self._moved += 1
+        end = bisect_left(pairs, layer.prefix + SENTINEL, key=_KEY)
+        if rows := pairs[pairs[0][0] == layer.prefix : end]:  # without the layer's markers
+            self._move_rows(layer, rows)
+        if end == len(pairs):
             return len(self.store.layers)
         self._mover.finish()
-        length = len(layer.prefix)
-        suffix = inverted(layer.commit_ts)
+        self._mover_place = b""
+        self._loaded_bytes.pop(layer.prefix, None)
         batch = WriteBatch(raw_mode=True)
-        superseded: list[bytes] = []
-        end = layer.prefix + SENTINEL
-        is_done = False
-        for stored, value in pairs:
-            if stored == end:
-                is_done = True
-                break
-            if not value:
-                continue  # the start marker of the layer
-            key = stored[length:]
-            batch.put(key + suffix, value[:-1])
-            if SUPERSEDING[value[-1]]:
-                superseded.append(key)
-        if superseded:
-            number = _U64.pack(_MOVED_PART + self._moved)
-            batch.put(QUEUE_PREFIX + _U64.pack(layer.commit_ts) + number, _encode(superseded))
-        self._moved += 1
-        if not is_done:
-            write_batch(self._database, batch)
-            layer.moved_to = stored[length:]
-            return len(self.store.layers)
         batch.delete(PUBLISHED_PREFIX + _U64.pack(layer.commit_ts))
         self.deleted.delete_prefix(batch, layer.prefix, self.moved_bytes)
         write_batch(self._database, batch)
@@ -428,7 +398,9 @@ class StagedWrites:
     def _steps_of(self, layer: StagedLayer) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yield the pairs of a layer for each step, with stubs for the rows whose large values it has just stored."""
         length, end = len(layer.prefix), layer.prefix + SENTINEL
-        for pairs in steps.split(self._database.items(from_key=layer.prefix), ROWS_PER_STEP):
+        once: Any = read_options()
+        once.fill_cache(False)
+        for pairs in steps.split(self._database.items(from_key=layer.prefix, read_opt=once), ROWS_PER_STEP):
             self.moved_bytes += sum(map(len, chain.from_iterable(pairs)))
             if not needs_writer(pairs):
                 yield pairs
@@ -440,26 +412,35 @@ class StagedWrites:
                     for key, value in some
                 ]
 
-    def _move_sorted(self, layer: StagedLayer, pairs: list[tuple[bytes, bytes]]) -> bool:
-        """Move these pairs of a layer and return True if they are new keys of one table or index that is idle.
+    def _move_rows(self, layer: StagedLayer, pairs: list[tuple[bytes, bytes]]) -> None:
+        """Write these pairs of a layer to their final keys, and queue the versions that they supersede.
 
-        Ingesting a file has to wait for a flush if later events have written into its key range.
+        The two need not be atomic, because a move starts over after a crash.
         """
-        length, last = len(layer.prefix), pairs[-1][0]
-        place = last[length : length + keys.PREFIX_LENGTH]
-        is_one_place = pairs[0][0].startswith(layer.prefix + place) and last < layer.prefix + SENTINEL
-        if not is_one_place or place < _FIRST_USER_PREFIX or place[:4] in self.store.written_since_publish:
-            return False
-        if any(SUPERSEDING[kind] for kind in {value[-1] for _, value in pairs}):
-            return False
-        suffix = inverted(layer.commit_ts)
+        length, suffix = len(layer.prefix), inverted(layer.commit_ts)
         stored = [key[length:] + suffix for key, _ in pairs]
-        if not keys.is_ascending(stored):  # a key is a prefix of the next one
-            return False
-        self._mover.add(place, stored, [value[:-1] for _, value in pairs])
+        values = [value[:-1] for _, value in pairs]
+        for place, run in split_runs(stored):
+            if place != self._mover_place:
+                self._mover.finish()
+                size = self._loaded_bytes.get(layer.prefix, {}).get(place, 0)
+                self._mover = SortedLoader(self._database, self._options, "move", expected_bytes=size)
+                self._mover_place = place
+            # Ingesting a file has to wait for a flush if later events have written into its key range.
+            is_idle = place[:4] not in self.store.written_since_publish
+            self._mover.add(stored[run], values[run], may_load=is_idle and _may_load(place))
+        if superseded := [key[length:] for key, value in pairs if SUPERSEDING[value[-1]]]:
+            batch = WriteBatch(raw_mode=True)
+            batch.put(QUEUE_PREFIX + _QUEUE_KEY.pack(layer.commit_ts, _MOVED_PART + self._moved), _encode(superseded))
+            write_batch(self._database, batch)
+        self._moved += 1
         if not self._mover.has_pending:
-            layer.moved_to = last[length:]
-        return True
+            layer.moved_to = pairs[-1][0][length:]
+
+    @property
+    def is_moving_to_file(self) -> bool:
+        """Check whether a write among the rows that are being moved would make their ingestion wait for a flush."""
+        return self._mover.has_pending
 
     def recover(self) -> None:
         """Finish or discard the writes of large transactions that a crash or shutdown interrupted.
@@ -527,9 +508,13 @@ class StagedWrites:
         """
         self._moving = None
         self.store.layers = ()
-        for loader in (self._mover, *[staged.loader for staged in self._staged.values()]):
+        for loader in (self._mover, *[each for staged in self._staged.values() for each in staged.loaders.values()]):
             loader.discard()
         self.evict([*self.direct_loaders])
+
+
+def _may_load(place: bytes) -> bool:
+    return ENABLED.sorted_loads and place >= _FIRST_USER_PREFIX
 
 
 def _queued(database: Any, queue: Any, commit_ts: int, unmoved: set[int]) -> Iterator[tuple[int, list[bytes]]]:

@@ -46,6 +46,7 @@ RECORD_KEY = keys.prefix(0, 6)
 
 _U64 = struct.Struct(">Q")
 _FIRST_USER_KEY = keys.prefix(FIRST_USER_STORAGE_ID, 0)
+_STEPS_PER_KEY = 5  # about the cost of a seek
 _SPLIT_INCREMENT = 1 << 44
 """Added to the number of a queue record to number its remainder. All other records have lower numbers."""
 
@@ -112,16 +113,24 @@ def _find_superseded(database: Any, superseding: list[bytes]) -> tuple[dict[byte
     """Find the version that precedes each of these stored keys, and that one too if it is a tombstone.
 
     Only one older version is read for each: earlier records archived the others, and a counter may have thousands. The
-    versions of a row that is updated often follow each other, and need one seek together.
+    versions of a row that is updated often follow each other, and need one seek together. So do the rows of a large
+    update: the iterator steps from key to key for as long as that takes `_STEPS_PER_KEY` on average.
 
     Returns:
         (values by stored key, how many of `superseding` fit in one step).
     """
     found: dict[bytes, bytes] = {}
     iterator, stored, size = database.iter(read_opt=LIMITED), b"", 0
+    steps_left = len(superseding) // 16
     for count, newer in enumerate(superseding):
         if size >= steps.BYTES_MAX:
             return found, count
+        if steps_left:
+            steps_left += _STEPS_PER_KEY
+            while steps_left and stored and stored < newer:
+                iterator.next()
+                stored = iterator.key()
+                steps_left -= 1
         if stored != newer:
             iterator.seek(newer)
             if (stored := iterator.key()) is None:

@@ -154,7 +154,7 @@ WITNESSES = {
         "select id from c where b = 9000",
     ),
     "sorted_loads": (
-        "SortedLoader.add",
+        "SortedLoader._may_use_files",
         "drop table if exists loaded",
         "create table loaded as select i from generate_series(1, 12000) i",
         "select count(*), sum(i) from loaded",

@@ -877,10 +877,7 @@ def _encoder_of(
             texts = [write(values) for write, values in zip(writers, turned, strict=True)]
             if recoder is not None and recoder.to_ascii:
                 texts = [[text and text.translate(recoder.to_ascii) for text in column] for column in texts]
-            if copy_format == "text" and texts:
-                encoded = encoder.columns_of(texts, plain)
-            else:
-                encoded = encoder.rows(zip(*texts, strict=True) if texts else some)
+            encoded = encoder.columns_of(texts, plain) if texts else encoder.rows(some)
             pieces.append(encoded if recoder is None else copy_data_to_client(recoder, encoded))
             bytes_max -= len(encoded)
         return b"".join(pieces)

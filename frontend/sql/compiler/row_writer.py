@@ -780,7 +780,15 @@ class _WriterSource:
             return
         encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
         function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
-        function.line("writes = transaction.buffer.writes; entries = {}; skipped = 0")
+        function.line("writes = transaction.buffer.writes; entries = {}; skipped = 0; unread = []")
+        # COPY never reads the entries of a non-unique index. A change log cannot begin after unread writes.
+        is_copy = f"transaction.buffer.write_only is not None and row_kind == {INSERT}"
+        function.line(f"is_unread = {is_copy} and not transaction.database.has_published")
+
+        def add_entry(entry: str, unique: str = "") -> None:
+            if not unique:
+                function.line(f"if is_unread: unread.append(({entry}, suffix, {ENTRY_PUT}))")
+            function.line(f"{'' if unique else 'else: '}entries[{entry}] = (suffix, {_put_kind(unique)})")
 
         def is_taken(key: str, index_id: int) -> str:
             check = self.module.fresh("check")
@@ -808,11 +816,12 @@ class _WriterSource:
                         known = is_taken(entry, bound.index.index_id)
                         test = known if unique == "True" else f"{unique} and {known}"
                         function.line(f"if {test}: {self._duplicate(bound, values, 'row', entry)}")
-                    function.line(f"entries[{entry}] = (suffix, {_put_kind(unique)})")
+                    add_entry(entry, unique)
                     self._add_list(function, bound, f"[{entry}]", unique, "entries[write[0]] = write[1:]")
             for bound in self.writer.inverted:
                 items = self._items(function, bound, "row")
-                function.line(f"for item in {items}: entries[item + suffix] = (suffix, {ENTRY_PUT})")
+                with function.block(f"for item in {items}:"):
+                    add_entry("item + suffix")
                 self._add_list(function, bound, _with_suffix(items), "", "entries[write[0]] = write[1:]")
         function.line(f"transaction.meter.read += skipped * {ACCESS_BYTES_MIN}")  # as for lookups that find nothing
         self._log_inserts(function, "value, kind in entries.values()")
@@ -821,6 +830,7 @@ class _WriterSource:
             function.line("put = transaction.put")
             function.line("for key, (value, kind) in entries.items(): put(key, value, kind)")
         function.line("else: transaction.put_new(entries)")
+        function.line("if unread: transaction.put_private(unread)")
         function.finish("len(rows)")
 
     def _write_insert_private(self) -> None:

@@ -264,6 +264,35 @@ class _LineDecoder:
     def _records(self, text: str, last: bool) -> Sequence[_TextRow]:
         raise NotImplementedError
 
+    def _columns_of(self, text: str, special: str) -> ColumnRows | None:
+        """Split lines that have the character `special` only in NULL markers into columns, without per-row work.
+
+        Return None if the text needs any other handling.
+        """
+        width, delimiter, null = len(self.columns), self.delimiter, self.null
+        if not width or self._header != "none" or self._end_of_line != "\n" or self.default is not None or "\r" in text:
+            return None
+        specials = text.count(special) if special in text else 0
+        if specials and (special, null) != ("\\", "\\N"):
+            return None
+        # Surrounding each newline with delimiters makes it a field of its own, at the same index in every row.
+        spread = text.replace("\n", f"{delimiter}\n{delimiter}")
+        newlines = (len(spread) - len(text)) // 2
+        fields: list[Any] = spread.split(delimiter)
+        if len(fields) != newlines * (width + 1) + width or fields[width :: width + 1].count("\n") != newlines:
+            return None
+        columns = [fields[place :: width + 1] for place in range(width)]
+        if specials or special not in null:
+            counts = [column.count(null) for column in columns]
+            if specials and sum(counts) != specials:
+                return None
+            columns = [
+                [None if field == null else field for field in column] if count else column
+                for column, count in zip(columns, counts, strict=True)
+            ]
+        self._lines_before += newlines + 1
+        return ColumnRows(columns)
+
     def _fail_at(self, number: int, line: str | None, error: SqlError) -> SqlError:
         self._failed_line = (number, line)
         return error
@@ -360,9 +389,8 @@ class TextDecoder(_LineDecoder):
         return -1
 
     def _records(self, text: str, last: bool) -> Sequence[_TextRow]:
-        found = self._columns_of(text)
+        found = self._columns_of(text, "\\")
         if found is not None:
-            self._lines_before += len(found)
             return found
         if "\\" in text or self._header != "none" or self._end_of_line != "\n" or "\r" in text:
             return self._careful_records(text, last)
@@ -378,30 +406,6 @@ class TextDecoder(_LineDecoder):
                     self._check_markers(row, number, line)
         self._lines_before += len(rows)
         return rows
-
-    def _columns_of(self, text: str) -> ColumnRows | None:
-        """Split lines whose only backslashes are NULL markers into columns, without per-row work.
-
-        Return None if the text needs any other handling.
-        """
-        width, delimiter, null = len(self.columns), self.delimiter, self.null
-        if not width or self._header != "none" or self._end_of_line != "\n" or self.default is not None or "\r" in text:
-            return None
-        # Surrounding each newline with delimiters makes it a field of its own, at the same index in every row.
-        fields: list[Any] = text.replace("\n", f"{delimiter}\n{delimiter}").split(delimiter)
-        ends = fields[width :: width + 1]
-        if len(fields) != len(ends) * (width + 1) + width or ends.count("\n") != len(ends):
-            return None
-        backslashes = text.count("\\")
-        if backslashes and (null != "\\N" or fields.count(null) != backslashes):
-            return None
-        columns = [fields[place :: width + 1] for place in range(width)]
-        if backslashes or null != "\\N":
-            columns = [
-                [None if field == null else field for field in column] if null in column else column
-                for column in columns
-            ]
-        return ColumnRows(columns)
 
     def _plain_row(self, line: str, number: int) -> _TextRow:
         fields: _TextRow = line.split(self.delimiter) if self.columns or line else []
@@ -565,10 +569,10 @@ class CsvDecoder(_LineDecoder):
     def _first_end_of_line(self, data: bytes) -> int:
         return next((found.start() for found in self._end_of_line_search.finditer(data) if found[2]), -1)
 
-    def _records(self, text: str, last: bool) -> list[_TextRow]:
+    def _records(self, text: str, last: bool) -> Sequence[_TextRow]:
         plain = self.quote not in text and self._header == "none" and "\\." not in text
         if plain and self._end_of_line == "\n" and "\r" not in text and not self._force_null | self._force_not_null:
-            return self._plain_records(text)
+            return self._columns_of(text, self.quote) or self._plain_records(text)
         rows: list[_TextRow] = []
         places: list[_Place] = []
         end_of_line = "\r" if self._end_of_line == "\r" else "\n"

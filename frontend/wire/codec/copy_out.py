@@ -17,7 +17,7 @@ import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from struct import Struct
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from frontend.wire.codec.copy_options import BINARY_SIGNATURE, CopyOptions
 from frontend.wire.codec.messages import copy_data
@@ -58,6 +58,22 @@ _HEADS = [_HEADER(b"d", length + 5).decode("latin-1") for length in range(_SHORT
 """CopyData headers, indexed by line length without the newline, as Latin-1 strings (one character per byte)."""
 
 _ESCAPES = {"\\": "\\\\", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\t", "\v": "\\v"}
+
+
+def _has_any(texts: Sequence[str | None], characters: Iterable[str]) -> bool:
+    return any(map("".join(filter(None, texts)).__contains__, characters))
+
+
+def _with_nulls(texts: Sequence[Any], null: str) -> Sequence[str]:
+    return texts if all(texts) else [null if text is None else text for text in texts]
+
+
+def _messages(columns: Sequence[Sequence[str]], delimiter: str) -> bytes:
+    lines = [*map(delimiter.join, zip(*columns, strict=True))]
+    if all(map(str.isascii, lines)):
+        with suppress(IndexError):  # a line is too long for `_HEADS`
+            return "".join([f"{_HEADS[len(line)]}{line}\n" for line in lines]).encode("latin-1")
+    return b"".join([b"%b%b\n" % (_HEADER(b"d", len(data) + 5), data) for data in map(str.encode, lines)])
 
 
 class TextEncoder:
@@ -111,29 +127,14 @@ class TextEncoder:
         Args:
             plain: For each column, whether its values are known never to need escaping.
         """
-        special, table, null, delimiter = self._special, self._table, self.null, self.delimiter
-        fields: list[Sequence[str]] = []
-        is_ascii = null.isascii()
-        for texts, is_plain in zip(columns, plain, strict=True):
-            has_null = None in texts
-            if is_plain and delimiter == "\t":
-                fields.append([null if text is None else text for text in texts] if has_null else texts)  # type: ignore[arg-type]
-                continue
-            together = "".join([text for text in texts if text is not None] if has_null else texts)  # type: ignore[arg-type]
-            is_ascii = is_ascii and together.isascii()
-            if special(together) is not None or delimiter in together:
-                fields.append([null if text is None else text.translate(table) for text in texts])
-            else:
-                fields.append([null if text is None else text for text in texts] if has_null else texts)  # type: ignore[arg-type]
-        lines = list(map(delimiter.join, zip(*fields, strict=True)))
-        if is_ascii:
-            with suppress(IndexError):  # a line is too long for `_HEADS`
-                return "".join([f"{_HEADS[len(line)]}{line}\n" for line in lines]).encode("latin-1")
-        parts: list[bytes] = []
-        for line in lines:
-            data = line.encode()
-            parts += (_HEADER(b"d", len(data) + 5), data, b"\n")
-        return b"".join(parts)
+        table, null, special = self._table, self.null, [*_ESCAPES, self.delimiter]
+        fields = [
+            [null if text is None else text.translate(table) for text in texts]
+            if not (is_plain and self.delimiter == "\t") and _has_any(texts, special)
+            else _with_nulls(texts, null)
+            for texts, is_plain in zip(columns, plain, strict=True)
+        ]
+        return _messages(fields, self.delimiter)
 
     def finish(self) -> bytes:
         """Return no output: protocol 3 does not use the `\\.` end marker."""
@@ -181,6 +182,17 @@ class CsvEncoder:
             if bytes_max < 0:
                 break
         return b"".join(parts)
+
+    def columns_of(self, columns: Sequence[Sequence[str | None]], plain: Sequence[bool]) -> bytes:
+        """Encode a batch of rows that is given as columns. Any type may need quotes, so `plain` is ignored."""
+        null, force, special = self.null, self._force_quote, [self.delimiter, self.quote, *"\r\n\\"]
+        fields = [
+            [null if text is None else self._field(text, place in force) for text in texts]
+            if place in force or null in texts or _has_any(texts, special)
+            else _with_nulls(texts, null)
+            for place, texts in enumerate(columns)
+        ]
+        return _messages(fields, self.delimiter)
 
     def _field(self, field: str, force: bool) -> str:
         # A lone \. in the only column would read as the end of the data.

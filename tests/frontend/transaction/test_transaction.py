@@ -122,8 +122,10 @@ def test_random_histories_of_large_transactions(
     store: VersionedStore, directory: Path, steps: list[tuple[object, ...]], memory_bytes_max: int
 ) -> None:
     transaction, model = large(store, directory, memory_bytes_max), Model()
-    run(transaction, model, steps)
-    check_difference(transaction, model)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("storage.local.write_spill.GROUP_KEYS", 3)
+        run(transaction, model, steps)
+        check_difference(transaction, model)
     if isinstance(transaction.writes, SpilledWrites):
         transaction.writes.close()
 

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from journal.errors import NodeFatal
 from journal.event import Event, Write, WriteKind
 from storage.comparison import compare
-from storage.mvcc import sorted_loads, staged_writes
+from storage.mvcc import sorted_loads, staged_writes, version_archive
 from storage.view import StorageView
 from tests.storage.mvcc.test_new_relations import ROWS, TABLE, is_empty, whole
 from tests.storage.replaying import replay
@@ -166,7 +166,56 @@ def test_uncommitted_files_leave_no_trace(view: StorageView, tmp_path: Path, end
     assert_equals_replay(view, [winner], tmp_path / "replay")
 
 
+def with_entries(writes: list[Write], value: bytes, kind: WriteKind) -> list[Write]:
+    """Follow each row with an entry of an index whose order is another one."""
+    entries = [(ROWS[:-1] + b"\1" + key[: len(ROWS) - 1 : -1], value, int(kind)) for key, _, _ in writes]
+    return [write for pair in zip(writes, entries, strict=True) for write in pair]
+
+
+@pytest.mark.parametrize(("value", "kind"), [(b"newer", WriteKind.UPDATE), (b"", WriteKind.DELETE)])
+def test_changes_of_an_indexed_table_use_files_and_are_archived(
+    view: StorageView, tmp_path: Path, value: bytes, kind: WriteKind
+) -> None:
+    changed = rows(range(40), value, kind) + rows(range(40, 120, 3), value, kind) + rows(range(190, 192), value, kind)
+    events = [
+        catalog_event(1, TABLE),
+        event(2, with_entries(rows(range(200)), b"entry", WriteKind.ENTRY_PUT)),
+        event(3, with_entries(changed, b"", WriteKind.ENTRY_DELETE)),
+    ]
+    view.apply(events[:2])
+    before, files = scanned(view.store, 20), set()
+    for start in range(0, len(events[2].writes), BATCH):
+        stage(view, 3, events[2].writes[start : start + BATCH])
+        files |= {path.name for path in view.path.glob("*.load")}
+    assert_recovers(view, events[:2], tmp_path / "aborted")
+    publish(view, events[2])
+    after = scanned(view.store, 30)
+    for step in range(20):
+        move(view, 1)
+        files |= {path.name for path in view.path.glob("*.load")}
+        assert (scanned(view.store, 20), scanned(view.store, 30)) == (before, after)
+        if step in (4, 10):
+            assert_recovers(view, events, tmp_path / f"moving{step}")
+    assert files >= {f"{ROWS.hex()}-1.load", "move.load"}
+    while view.archive(31):
+        pass
+    assert len([*version_archive.versions(view.written_database())]) == len(changed) * (3 if value else 4)
+    assert scanned(view.store, 20) == before
+    assert_equals_replay(view, events, tmp_path / "replay")
+
+
+def test_small_layer_moves_without_a_file(view: StorageView, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sorted_loads, "LOAD_BYTES_MIN", 1000)
+    view.apply([catalog_event(1, TABLE)])
+    stage(view, 2, rows(range(200)))
+    publish(view, event(2, []))
+    files = len(view.written_database().live_files())
+    move(view, 30)
+    assert not view.store.layers
+    assert len(view.written_database().live_files()) == files
+
+
 def test_file_that_cannot_be_written_stops_the_node(view: StorageView) -> None:
-    (view.path / "1.load").mkdir()
+    (view.path / f"{ROWS.hex()}-1.load").mkdir()
     with pytest.raises(NodeFatal, match=r"1\.load"):
         stage(view, 1, whole(1, rows(range(79))).writes)

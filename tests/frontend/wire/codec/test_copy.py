@@ -432,3 +432,27 @@ def test_random_chunks_of_many_rows() -> None:
         back += decoder.feed(data[position : position + step])
         position += step
     assert [*back, *decoder.finish()] == rows
+
+
+@pytest.mark.parametrize("options", [CopyOptions(), CopyOptions(format="csv")])
+def test_short_lines_do_not_add_up_to_a_row(options: CopyOptions) -> None:
+    decoder = copy_in.make_decoder(options.resolved(copy_from=True), ["a", "b", "c"])
+    with pytest.raises(SqlError, match='missing data for column "b"'):
+        decoder.feed(b"x\ny\n")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        CopyOptions(),
+        CopyOptions(delimiter="|", null="ü"),
+        CopyOptions(format="csv"),
+        CopyOptions(format="csv", null="x", escape="|", force_quote=frozenset([1])),
+    ],
+)
+def test_columns_are_encoded_like_rows(options: CopyOptions) -> None:
+    for width in (1, 2):
+        encoder: Any = copy_out.make_text_encoder(options.resolved(copy_from=False), COLUMNS[:width])
+        for field in (None, "", "\\.", "y" * 5000, *'xé,|"\\\b\f\n\r\t\v'):
+            columns = [["plain", field]] * width
+            assert encoder.columns_of(columns, [False] * width) == encoder.rows(zip(*columns, strict=True))
