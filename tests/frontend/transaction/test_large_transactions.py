@@ -11,6 +11,7 @@ from __future__ import annotations
 import time
 
 import psycopg
+import pytest
 
 from tests.oracle import Oracle
 from tests.server import Server
@@ -74,6 +75,27 @@ def test_a_spilled_transaction_returns_the_same_results_as_postgresql() -> None:
         while list((server.data / "transactions").iterdir()):  # A background thread removes the files.
             assert time.monotonic() < deadline
             time.sleep(0.05)
+
+
+def test_copy_writes_the_index_entries_that_it_does_not_read() -> None:
+    def load(numbers: range, last: str = "") -> None:
+        with connection.cursor().copy("copy t from stdin") as sink:
+            sink.write("".join([f"{n}\t{n % 7}\t{{{n % 5}}}\n" for n in numbers]) + last)
+
+    with Server(transaction_memory_bytes="100000") as server, server.connect() as connection:
+        connection.autocommit = True
+        connection.execute("create table t (id int primary key, up int references t initially deferred, tags int[])")
+        connection.execute("create index on t (up); create index on t using gin (tags); set enable_seqscan = off")
+        with pytest.raises(psycopg.errors.UniqueViolation):
+            load(range(3500), "3000\t1\t{}\n")
+        with pytest.raises(psycopg.errors.ForeignKeyViolation):  # The check finds this row through the index.
+            load(range(3500), "3500\t-1\t{}\n")
+        load(range(3500))
+        load(range(3500, 3535))
+        for condition, step in (("up = 3", 7), ("tags @> '{3}'", 5)):
+            query = f"select id from t where {condition}"
+            assert "_idx" in str(_answer(connection, f"explain {query}"))
+            assert sorted(connection.execute(query.encode())) == [(n,) for n in range(3, 3535, step)]
 
 
 def _answer(connection: psycopg.Connection[tuple[object, ...]], statement: str) -> object:

@@ -105,12 +105,13 @@ def test_crash_at_each_stage_leaves_what_a_replay_gives(view: StorageView, tmp_p
     load = whole(1, rows(range(200))) if is_new else event(2, rows(range(200)))
     other = whole(1, rows(range(1), b"other")) if is_new else event(2, rows(range(1), b"other"))
     view.apply(before)
-    stage(view, load.txid, load.writes[: 8 * BATCH])
+    staged = (7 if is_new else 8) * BATCH  # a layer does not wait for a flush
+    stage(view, load.txid, load.writes[:staged])
     assert has_file(view)
     assert not scanned(view.store, view.snapshot) or is_new  # no catalog has the new table yet
     assert_recovers(view, [*before, other], tmp_path / "aborted")
     assert_recovers(view, [*before, load], tmp_path / "staging")
-    stage(view, load.txid, load.writes[8 * BATCH :])
+    stage(view, load.txid, load.writes[staged:])
     publish(view, load)
     assert not has_file(view)
     assert_recovers(view, [*before, load], tmp_path / "published")
@@ -143,18 +144,18 @@ def test_rows_can_be_read_and_changed_while_they_are_in_a_file(view: StorageView
 
 
 def test_later_writes_of_the_transaction_replace_those_in_its_file(view: StorageView) -> None:
-    load = whole(1, rows(range(79)))
+    load = whole(1, rows(range(69)))
     stage(view, 1, load.writes)
     assert has_file(view)
-    view.stage(1, rows(range(77, 78), b"again", WriteKind.UPDATE))
-    view.stage(1, rows(range(78, 79), b"", WriteKind.DELETE))
+    view.stage(1, rows(range(67, 68), b"again", WriteKind.UPDATE))
+    view.stage(1, rows(range(68, 69), b"", WriteKind.DELETE))
     publish(view, load)
-    assert [value for _, value in scanned(view.store, 10)] == [b"row"] * 77 + [b"again"]
+    assert [value for _, value in scanned(view.store, 10)] == [b"row"] * 67 + [b"again"]
 
 
 @pytest.mark.parametrize("ending", ["abort", "another transaction wins"])
 def test_uncommitted_files_leave_no_trace(view: StorageView, tmp_path: Path, ending: str) -> None:
-    stage(view, 77, whole(1, rows(range(79), b"lost")).writes)
+    stage(view, 77, whole(1, rows(range(69), b"lost")).writes)
     assert has_file(view)
     if ending == "abort":
         view.unstage(77)
@@ -218,4 +219,4 @@ def test_small_layer_moves_without_a_file(view: StorageView, monkeypatch: pytest
 def test_file_that_cannot_be_written_stops_the_node(view: StorageView) -> None:
     (view.path / f"{ROWS.hex()}-1.load").mkdir()
     with pytest.raises(NodeFatal, match=r"1\.load"):
-        stage(view, 1, whole(1, rows(range(79))).writes)
+        stage(view, 1, whole(1, rows(range(69))).writes)
