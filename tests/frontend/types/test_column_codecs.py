@@ -22,15 +22,15 @@ NUMBERS = [
 DATES = ["2024-02-29", "2023-02-29", "0001-01-01", "0000-01-01", "9999-12-31", "10000-01-01", "2024-W01-1"]
 TIMES = [" 10:11:12", "T23:59:59.5", " 00:00:00.000010", " 10:11:12.1234567", " 24:00:00", " 23:59:60", " 10:11:12,5"]
 OFFSETS = ["", "+00", "Z", "-15:59", "+05:30", "+16", "+01:60", " BC"]
-MOMENTS = [
+TIMESTAMPS = [
     *DATES, "infinity", "-infinity", "2024-02-29,2024-02-29",
     *[day + time + offset for day in DATES for time in TIMES for offset in OFFSETS],
 ]  # fmt: skip
 CASES = [
     *[(oid, "1", NUMBERS) for oid in (oids.INT2, oids.INT4, oids.INT8, oids.NUMERIC)],
-    (oids.DATE, "1999-01-02", MOMENTS),
-    (oids.TIMESTAMP, "1999-01-02 03:04:05", MOMENTS),
-    (oids.TIMESTAMPTZ, "1999-01-02 03:04:05+06", MOMENTS),
+    (oids.DATE, "1999-01-02", TIMESTAMPS),
+    (oids.TIMESTAMP, "1999-01-02 03:04:05", TIMESTAMPS),
+    (oids.TIMESTAMPTZ, "1999-01-02 03:04:05+06", TIMESTAMPS),
 ]
 
 
