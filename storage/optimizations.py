@@ -183,8 +183,11 @@ class Switches:
             built-in type without a typmod.
         plan_cache: sessions share plans. Catalog, statistics, role, search path and the settings that affect binding
             are the same.
-        plan_dependencies: a cached plan outlasts DDL. Each relation that planning looked up is unchanged, each name
-            that it did not find is still unused, and no object other than a relation has changed.
+        plan_dependencies: a cached plan or compiled routine outlasts DDL. Each object that was looked up for it is
+            unchanged, each name that was not found is still unused, and no extension or existing type, collation or
+            text search object has changed.
+        plan_warm_up: a node saves the texts of its cached statements when it stops, and plans them in idle time after
+            its next start. The planning needs no session, and the plans are validated like all cached ones.
         comment_removal: statements that differ only in comments share a plan. No comment is nested or directly followed
             by a string, and the text has no dollar quotes or backslashes in strings.
         plan_variants: checks of run-time values at statement start select among cached plans. The checked expressions
@@ -321,6 +324,7 @@ class Switches:
     list_lifting: bool = True
     plan_cache: bool = True
     plan_dependencies: bool = True
+    plan_warm_up: bool = True
     comment_removal: bool = True
     plan_variants: bool = True
     custom_plans: bool = True

@@ -30,6 +30,9 @@ RESTORING_NAME = "restoring"
 ASIDE_NAME = "old"
 """Earlier releases kept replaced data in DIRECTORY.old or, if the directory is a mount point, in DIRECTORY/old."""
 
+RECENT_STATEMENTS_NAME = "recent_statements"
+"""The file with the statements that the next start plans in advance."""
+
 LOCAL_GATEWAYS_NAME = "workers"
 """The subdirectory with the sockets and temporary files of local gateways. Each start and stop deletes it."""
 

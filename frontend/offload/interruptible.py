@@ -48,7 +48,7 @@ PREEMPTIBLE = frozenset(
         "storage.encoding.versions", "storage.mvcc.logical_sizes",
         # The path from a message to a plan and from rows to a reply, which changes only one session's state.
         "frontend.services.plans.bulk_values", "frontend.services.plans.plan_service",
-        "frontend.services.plans.plan_cache",
+        "frontend.services.plans.plan_cache", "frontend.services.plans.warm_up",
         "frontend.services.plans.plan_variants", "frontend.session.commands.bulk_values",
         "frontend.session.commands.concurrent_index", "frontend.session.commands.copy",
         "frontend.session.commands.cursors", "frontend.session.commands.ddl", "frontend.session.commands.dispatch",

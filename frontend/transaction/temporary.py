@@ -186,7 +186,11 @@ class TemporaryObjects:
         Returns:
             The transaction's buffered writes and the rows of dropped tables, for the caller to free.
         """
-        if self._is_larger:
+        if self._is_larger:  # Plans compare records by identity.
+            self._objects = {
+                oid: msgspec.structs.replace(item) if isinstance(item, Table) else item
+                for oid, item in self._objects.items()
+            }
             self._merged, self._is_larger = None, False
         written, self._written = self._written, []
         if not self._has_definitions:

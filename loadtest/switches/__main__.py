@@ -25,6 +25,7 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+from loadtest import restarts
 from loadtest.applications import Side
 from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
 from loadtest.compare import boreal_server
@@ -271,6 +272,10 @@ def main() -> None:
             if (size := WORKLOADS[name].cluster) is not None:
                 names.remove(name)
                 record(f"{compare_clusters(name, WORKLOADS[name], size).row(name)} {commit} |")
+            elif name == "plan_warm_up":
+                names.remove(name)
+                slow, fast = (1000 * each.first for each in restarts.compare([restarts.WITHOUT_WARM_UP, boreal_server]))
+                record(f"{Result(WORKLOADS[name], slow, fast, slow / fast).row(name)} {commit} |")
             elif WORKLOADS[name].measure == "latency":
                 names.remove(name)
                 latency_ms = queue_latency_ms if name == "busy_queues" else leader_latency_ms

@@ -16,7 +16,7 @@ from uuid import uuid4
 
 import psycopg
 
-from loadtest import bulk, shop, tpch
+from loadtest import bulk, restarts, shop, tpch
 from loadtest.application_queries import QUERIES, Query
 from loadtest.applications import Side
 from loadtest.builds import wait_until_idle
@@ -505,6 +505,9 @@ WORKLOADS: dict[str, Workload] = {
     "list_lifting": Workload("products by an IN list of 10 to 500 keys", _in_list),
     "plan_cache": Workload("five queries on a new connection", _new_session),
     "plan_dependencies": Workload("five queries after DDL on another table", _after_ddl),
+    "plan_warm_up": Workload(
+        "fifty application queries after a restart and idle time", lambda side, _: restarts.measure(side.target)
+    ),
     "comment_removal": Workload("five queries, each with a new trace id in a comment", _traced),
     "plan_variants": sql(
         "optional filter, `$1 IS NULL OR …`",

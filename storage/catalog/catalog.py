@@ -195,13 +195,6 @@ class Catalog:
                 complete.update({made.oid: made for made in item.types})
         return complete
 
-    def other_than_relations(self) -> object:
-        """Return a value that is equal for two catalogs of a database if they differ at most in their relations."""
-        return (
-            self.database_oid, self._database_by_name, self._schema_by_name, self._role_by_name,
-            self._publication_by_name, self._type_by_name, self._members, self.extensions,
-        )  # fmt: skip
-
     def holder_of(self, oid: int) -> Extension | None:
         """Return the extension whose record contains type `oid`, or None if the object has its own record."""
         if not isinstance(self.objects.get(oid), InstalledType):
@@ -307,6 +300,10 @@ class Catalog:
         keys = {(schema.oid, name) for schema in self._schema_by_name.values()}
         found = [item for key in keys for item in (self._by_name.get(key), self._type_by_name.get(key)) if item]
         return sorted(found, key=_oid_of)
+
+    def types_named(self, name: str) -> list[UserType]:
+        """Return the user-defined types with this name in all schemas, ordered by OID."""
+        return [item for item in self.named(name) if isinstance(item, UserType)] if self._type_by_name else []
 
     def type(self, schema_oid: int, name: str) -> UserType | None:
         """Return the user-defined type with this name in the schema, or None.

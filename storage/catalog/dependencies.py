@@ -3,37 +3,51 @@
     Catalog ──▶ RecordingCatalog ──binder, planner──▶ plan
                        └──▶ CatalogDependencies.hold(a later catalog): would each lookup give the same result?
 
-Relations are recorded one by one, and so are names that were not found, because a new table can hide another. All other
-objects change rarely, and a plan depends on all of them. Code that lists all objects or reads the version depends on
-the whole catalog. No caller has to know what it depends on, so a new feature cannot forget a dependency.
+Objects are recorded one by one, and so are names that were not found, because a new object can hide another. Code that
+lists one of the catalog's maps depends on all of it, and code that reads any other attribute on the whole catalog. No
+caller has to know what it depends on, so a new feature cannot forget a dependency.
+
+Values refer to types, collations and text search objects that planning need not look up. A plan therefore also depends
+on all such objects that exist, and on the extensions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Mapping
+import builtins
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from storage import optimizations
-from storage.catalog.catalog import Catalog
-from storage.catalog.maps import KeysOf
-from storage.catalog.objects import Table, View
+from storage.catalog.catalog import Catalog, Member
+from storage.catalog.maps import KeysOf, differing
+from storage.catalog.objects import Routine, SchemaMember, UserType
 
 Key = TypeVar("Key")
 Value = TypeVar("Value")
 
+_MAPS = frozenset({"_members", "_row_types", *[name for name in Catalog.__slots__ if name.endswith("_by_name")]})
+
 
 class CatalogDependencies:
-    """The lookups that were made in a catalog, with their results. It does not keep the catalog alive."""
+    """The lookups that were made in a catalog, with their results. It does not keep the catalog alive.
 
-    __slots__ = ("_holds_for", "_others", "by_name", "by_oid", "by_type", "is_everything", "names")
+    Attributes:
+        lookups: The keys that were looked up and their results, by the attribute name of the catalog's map.
+        listed: The maps that were read as a whole, by attribute name.
+        calls: The results of the catalog's methods, by (method, arguments).
+        names: The dotted names that were looked up in a session's search path.
+    """
+
+    __slots__ = ("_holds_for", "_members", "_types", "by_oid", "calls", "is_everything", "listed", "lookups", "names")
 
     def __init__(self, catalog: Catalog) -> None:
         self._holds_for = catalog.database_oid, catalog.version
-        self._others = catalog.other_than_relations()
+        self._types, self._members = catalog._type_by_name, catalog._members
         self.by_oid: dict[int, Any] = {}
-        self.by_name: dict[tuple[int, str], Any] = {}
-        self.by_type: dict[int, Any] = {}
-        self.names: set[tuple[str, ...]] = set()  # the dotted names that were looked up in a session's search path
+        self.lookups: dict[str, dict[Any, Any]] = {"objects": self.by_oid}
+        self.listed: dict[str, object] = {"extensions": catalog.extensions}
+        self.calls: dict[tuple[Callable[..., object], tuple[Hashable, ...]], object] = {}
+        self.names: set[tuple[str, ...]] = set()
         self.is_everything = False
 
     def hold(self, catalog: Catalog) -> bool:
@@ -41,41 +55,73 @@ class CatalogDependencies:
         identity = catalog.database_oid, catalog.version
         if identity == self._holds_for:
             return True
-        if (
-            self.is_everything
-            or self._others != catalog.other_than_relations()
-            or any(catalog.objects.get(oid) is not found for oid, found in self.by_oid.items())
-            or any(catalog.relation(*name) is not found for name, found in self.by_name.items())
-            or any(catalog.relation_of_type(oid) is not found for oid, found in self.by_type.items())
-        ):
+        if self.is_everything or catalog.database_oid != self._holds_for[0]:
             return False
+        for name, results in self.lookups.items():
+            find = getattr(catalog, name).get
+            for key, found in results.items():
+                if find(key) is not found:
+                    return False
+        for name, whole in self.listed.items():
+            if (now := getattr(catalog, name)) is not whole and now != whole:
+                return False
+        for (method, arguments), result in self.calls.items():
+            if method(catalog, *arguments) != result:
+                return False
+        if self._types is not catalog._type_by_name or self._members is not catalog._members:
+            if differing(self._types, catalog._type_by_name) or any(
+                kind is not Routine and differing(each, catalog._members.get(kind, {}))
+                for kind, each in self._members.items()
+            ):
+                return False
+            self._types, self._members = catalog._type_by_name, catalog._members
         self._holds_for = identity
         return True
 
+    def results(self) -> list[object]:
+        """Return the objects that were looked up one by one, and None for each key that was not found."""
+        return [found for results in self.lookups.values() for found in results.values()]
+
 
 class RecordingCatalog(Catalog):
-    """A catalog that records its lookups of relations in `dependencies`."""
+    """A catalog that records its lookups in `dependencies`."""
 
     __slots__ = ("_catalog", "dependencies")
 
     def __init__(self, catalog: Catalog) -> None:
-        for name in Catalog.__slots__:
-            if name != "version":
-                setattr(self, name, getattr(catalog, name))
-        self._catalog = catalog
+        self._catalog, self.database_oid, self.extensions = catalog, catalog.database_oid, catalog.extensions
         self.dependencies = dependencies = CatalogDependencies(catalog)
-        self.objects = _Recording(catalog.objects, dependencies.by_oid, dependencies)
-        self._by_name = _Recording(catalog._by_name, dependencies.by_name, dependencies)
+        self.objects = _Recording("objects", catalog.objects, dependencies)
 
     def __getattr__(self, name: str) -> Any:
-        if name != "version":
-            raise AttributeError(f"a plan used the catalog that it was made with ({name})")
-        self.dependencies.is_everything = True
-        return self._catalog.version
-
-    def relation_of_type(self, oid: int) -> Table | View | None:
-        found = self.dependencies.by_type[oid] = self._catalog.relation_of_type(oid)
+        if name == "_catalog":
+            raise AttributeError("a plan used the catalog that it was made with")
+        found = getattr(self._catalog, name)
+        if name in _MAPS:
+            setattr(self, name, found := _Recording(name, found, self.dependencies))
+        elif name == "temporary_schema":
+            self.dependencies.listed[name] = found
+        else:
+            self.dependencies.is_everything = True
         return found
+
+    def records(self, catalog: Catalog) -> bool:
+        """Check whether the lookups are made in `catalog`."""
+        return catalog is self._catalog
+
+    def _called(self, method: Callable[..., Value], *arguments: Hashable) -> Value:
+        """Record the result of a method, which changes less often than the maps that it reads."""
+        found = self.dependencies.calls[method, arguments] = method(self._catalog, *arguments)
+        return found
+
+    def members(self, kind: builtins.type[Member], schema_oid: int, name: str) -> Sequence[Member]:
+        return self._called(Catalog.members, kind, schema_oid, name)
+
+    def has_members(self, kind: builtins.type[SchemaMember]) -> bool:
+        return self._called(Catalog.has_members, kind)
+
+    def types_named(self, name: str) -> list[UserType]:
+        return self._called(Catalog.types_named, name)
 
     def derived(self, compute: Callable[[Catalog], Value]) -> Value:
         self.dependencies.is_everything = True
@@ -91,25 +137,33 @@ class RecordingCatalog(Catalog):
     def __exit__(self, *error: object) -> None:
         """With `check_plans`, make later lookups fail. A plan must not keep a catalog, because it outlives it."""
         if optimizations.check_plans:
-            del self.objects, self._by_name, self._catalog
+            for name in ("_catalog", *self.dependencies.lookups):
+                setattr(self, name, None)  # An interruption may have left it unset.
+                delattr(self, name)
 
 
 class _Recording(Mapping[Key, Value]):
-    """A dict of a catalog, whose lookups are added to `found`."""
+    """The map of a catalog that has the attribute name `name`, whose lookups are added to `dependencies`."""
 
-    __slots__ = ("_dependencies", "_found", "_whole")
+    __slots__ = ("_dependencies", "_found", "_name", "_whole")
 
-    def __init__(self, whole: Mapping[Key, Value], found: dict[Key, Any], dependencies: CatalogDependencies) -> None:
-        self._whole, self._found, self._dependencies = whole, found, dependencies
+    def __init__(self, name: str, whole: Mapping[Key, Value], dependencies: CatalogDependencies) -> None:
+        self._name, self._whole, self._dependencies = name, whole, dependencies
+        self._found = dependencies.lookups.setdefault(name, {})
 
     def __getitem__(self, key: Key) -> Value:
         self._found[key] = self._whole.get(key)
         return self._whole[key]
 
+    def _listed(self) -> Mapping[Key, Value]:
+        if self._name in ("objects", "_by_name", "_row_types"):  # These are large, and most DDL changes them.
+            self._dependencies.is_everything = True
+        else:
+            self._dependencies.listed[self._name] = self._whole
+        return self._whole
+
     def __iter__(self) -> Iterator[Key]:
-        self._dependencies.is_everything = True
-        return iter(self._whole)
+        return iter(self._listed())
 
     def __len__(self) -> int:
-        self._dependencies.is_everything = True
-        return len(self._whole)
+        return len(self._listed())

@@ -78,12 +78,12 @@ def _switch(fault: Callable[..., None], session: Any, context: Any, arguments: A
     return was_on
 
 
-def _compile(context: Any, routine: Any, site: Any, scope: int) -> Any:
+def _compile(context: Any, routine: Any, site: Any, validity: Any) -> Any:
     if routine.name == "forge":
         return lambda session, context, arguments: arguments[0]
     if fault := {"interrupt": _interrupt, "offload": _offload, "fail": _fail}.get(routine.name):
         return partial(_switch, fault)
-    return compile_routine(context, routine, site, scope)
+    return compile_routine(context, routine, site, validity)
 
 
 if __name__ == "__main__":

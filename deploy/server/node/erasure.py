@@ -35,7 +35,7 @@ from deploy.server.data.erasure import (
     save_finished,
 )
 from deploy.server.data.view_consumer import BASE_NAME, COLUMNS_NAME
-from deploy.server.data_directory import ASIDE_NAME, LOCAL_GATEWAYS_NAME
+from deploy.server.data_directory import ASIDE_NAME, LOCAL_GATEWAYS_NAME, RECENT_STATEMENTS_NAME
 from deploy.server.monitoring.status import utc_text
 from deploy.server.node.journal_part import JournalPart
 from deploy.server.node.member import Member
@@ -145,6 +145,7 @@ class Eraser:
         if self._finished.erased_us < before_us:
             if self._sql is not None:
                 await self._sql.erase(before_us)
+            (self._directory / RECENT_STATEMENTS_NAME).unlink(missing_ok=True)
             with suppress(FileNotFoundError):  # A node that no longer serves SQL may have saved columns too.
                 shutil.rmtree(self._directory / COLUMNS_NAME)
             if self._member is not None:

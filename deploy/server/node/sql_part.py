@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 from deploy import VERSION
 from deploy.server.config import Config, ConfigError, NodeSettings
 from deploy.server.data.view_consumer import COLUMNS_NAME
+from deploy.server.data_directory import RECENT_STATEMENTS_NAME
 from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.auth_config import password_use, read_mappings, read_rules
 from deploy.server.node.context import keep_running, load_module, naming
@@ -45,6 +46,7 @@ from frontend.services.jobs.auto_analyze import AutoAnalyze, Cluster
 from frontend.services.node_leases import LeaseExpiry, has_expired_leases, has_left, holder_in
 from frontend.services.node_state import NodeOptions, Services
 from frontend.services.plans.plan_cache import PLAN_BYTES_MAX
+from frontend.services.plans.warm_up import WarmUp
 from frontend.services.region import ANSWER_SECONDS_MAX
 from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
 from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
@@ -132,8 +134,10 @@ class SqlPart(ABC):
             context.closing.push_async_callback(exporter.close)
         journal.oldest_snapshot = services.oldest_snapshot
         self.usage_saver = UsageSaver(services.usage)
+        self.warm_up = WarmUp(services.planner, context.directory / RECENT_STATEMENTS_NAME)
         self.load_statistics(context.directory)
         if (local_gateway := context.local_gateway) is not None:
+            self.warm_up.load(context.directory.parent.parent)  # that of the main process
             services.started_us, services.region.main = local_gateway.started_us, self.config.node.name
         count = self.config.node.processes if local_gateway is None else local_gateway.process_count
         services.region.siblings = {process_name(self.config.node.name, each) for each in range(count)} - {journal.name}
@@ -367,6 +371,7 @@ class SqlPart(ABC):
         spawn(self._periodic_cleanup(services))
         spawn(keep_running(lambda: self._analyze(services)))
         spawn(keep_running(self.usage_saver.run))
+        spawn(self.warm_up.run(awaits_client=bool(self.context.hosted_as)))
         if self._job_lease is not None:
             spawn(self._job_lease.run())
 
@@ -427,8 +432,9 @@ class SqlPart(ABC):
             await asyncio.sleep(PROGRESS_SECONDS)
 
     async def erase(self, before_us: int) -> None:
-        """Discard the statistics, conflicts, vectors and columns that may predate a time. Raises OSError."""
+        """Discard the statistics, statements, conflicts, vectors and columns from before a time. Raises OSError."""
         self.services.statistics.erase(before_us)
+        self.warm_up.forget()
         self.services.committer.conflicts.erase(before_us)
         self.services.vectors.stop()
         await self.services.columns.forget()
@@ -484,6 +490,7 @@ class SqlPart(ABC):
         """Add the statistics that an earlier process or a local gateway has saved, and delete their files."""
         self.services.statement_statistics.load(directory / STATEMENTS_NAME)
         load_counters(self.services, directory)
+        self.warm_up.load(directory)  # This file stays, for local gateways and for a start after a crash.
 
     async def save_statistics(self) -> None:
         """Save the usage and the statistics, after `drain`."""
@@ -492,6 +499,7 @@ class SqlPart(ABC):
             await self.usage_saver.save()
         services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
         save_counters(services, self.context.directory)
+        self.warm_up.save()
 
     async def commit_local_state(self) -> None:
         """Commit this node's usage and return its unused sequence values. No statement may be running at the call."""

@@ -11,11 +11,13 @@ role and search path, which are part of the cache keys, and for every catalog in
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError
+from frontend.sql.binder.collations import field_collations
 from frontend.sql.compiler.plan import can_run_inline, compile_cursor
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
@@ -29,6 +31,7 @@ from frontend.wire.codec import messages
 from storage.catalog.dependencies import CatalogDependencies
 from storage.catalog.objects import Table, UserType, is_temporary
 from storage.catalog.partitions import references_to, with_descendants
+from storage.encoding.records import Record, record_class_for
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -38,6 +41,7 @@ if TYPE_CHECKING:
     from frontend.sql.compiler.plan import CompiledPlan
     from frontend.sql.parser.parameter_lists import ParameterLists
     from frontend.sql.plan.logical import BoundStatement, Column, Plan
+    from frontend.sql.planner.statistics import Statistics
     from storage.catalog.catalog import Catalog
 
 PLANS_MAX = 2000
@@ -83,6 +87,20 @@ class Footprint(NamedTuple):
     parts: dict[int, int]
 
 
+Outcomes = tuple[tuple[str, bool | float | tuple[bool | None] | None], ...]
+"""The kind and the outcome of each probe of one plan. They contain no value of a parameter."""
+
+
+class Variants(Protocol):
+    """The variants of a plan (`plan_variants`), as the warm-up sees them."""
+
+    def paths(self) -> list[list[Outcomes]]:
+        """Return, for each variant, the outcomes that lead to it from the generic plan."""
+
+    def prepare(self, path: Sequence[Outcomes], catalog: Catalog) -> None:
+        """Plan the variant for one of `paths`, unless the plans have other kinds of probes now."""
+
+
 class PlannedStatement:
     """A query or DML statement that is ready to run.
 
@@ -106,13 +124,20 @@ class PlannedStatement:
         has_side_effects: Whether it writes or uses sequences, and therefore needs an implicit transaction.
         tries: How many more optimistic executions may turn out too slow. At 0, the statement is not run optimistically.
         dependencies: What it needs of the catalog. None if it is not meant for the cache.
-        scope: The last scope (`SessionContext.scope`) for which the dependencies were found to hold.
+        scope: The last scope (`SessionContext.scope`) for which the dependencies were found to hold. It is 0 until
+            the plan is first found in the cache.
+        statistics_version: The `Statistics.version` with which it was planned.
+        source: For the warm-up, a client's text and its declared parameter types, or None if its literals were lifted.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
         lease_skips: Executions left before it is again tried inline under lock leases (`Runner.write_inline`).
         footprint: The result of `find_footprint`, or None before the first call.
     """
 
-    lease_skips = 0
+    lease_skips = scope = statistics_version = 0
+    columnar: ColumnarPlan | None = None
+    dependencies: CatalogDependencies | None = None
+    variants: Variants | None = None
+    source: tuple[str, tuple[int, ...] | None] | None = None
     footprint: Footprint | None = None
     _for_cursor: tuple[CompiledPlan, Callable[[ExecutionState], Iterator[Any]]] | None = None
 
@@ -124,9 +149,6 @@ class PlannedStatement:
         choose: Callable[[ExecutionState], CompiledPlan] | None = None,
     ) -> None:
         self.choose = choose
-        self.columnar: ColumnarPlan | None = None
-        self.dependencies: CatalogDependencies | None = None
-        self.scope = 0
         self.bound = bound
         self.compiled = compiled
         self.columns = bound.columns
@@ -153,12 +175,20 @@ class PlannedStatement:
         self.skips = SKIPS_MAX if self.tries else None
         self._descriptions: dict[tuple[int, ...], bytes] = {}
 
-    def is_valid(self, context: Context, scope: int) -> bool:
+    def is_valid(self, context: Context, scope: int, statistics: Statistics) -> bool:
         """Check whether a plan from the cache suits the session's catalog. `scope` is the session's current scope."""
-        if self.scope != scope and self.dependencies is not None and self.dependencies.hold(context.catalog):
-            self.scope = scope
+        if self.scope == scope:
             return True
-        return self.scope == scope
+        used = self.dependencies
+        if used is None or not used.hold(context.catalog) or not statistics.are_current(self.statistics_version, used):
+            return False
+        self.scope = scope
+        return True
+
+    @cached_property
+    def record(self) -> type[Record] | None:
+        """Return the class of the result's rows in a routine, or None if there is no result."""
+        return result_class(self.columns) if self.returns_rows else None
 
     def find_footprint(self, catalog: Catalog) -> Footprint:
         """Compute and keep the plan's footprint. The plan must be valid for `catalog`."""
@@ -262,6 +292,12 @@ class PlannedStatement:
             found = describe(self.columns, formats) if self.returns_rows else messages.NO_DATA
             self._descriptions[formats] = found
         return found
+
+
+def result_class(columns: Sequence[Column]) -> type[Record]:
+    """Return the class of the records whose fields are these result columns."""
+    declared = [replace(column, type=column.domain, typmod=-1) if column.domain else column for column in columns]
+    return record_class_for(declared, field_collations(columns))
 
 
 def _is_sequence_call(item: object, names: tuple[str, ...] = _SEQUENCE_FUNCTIONS) -> bool:

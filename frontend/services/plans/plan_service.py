@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, Protocol
 
 from frontend.access.privileges import Principal
 from frontend.builtin.effects import first_with_effects
@@ -14,7 +14,6 @@ from frontend.builtin.lookup import searched_schemas
 from frontend.columnar.execution import ColumnarPlan, may_use_columns
 from frontend.columnar.store import ColumnStore
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import PLANNING, STATEMENT_PLANNERS
 from frontend.services.plans.plan_cache import (
     NO_ARGUMENTS,
@@ -34,6 +33,7 @@ from frontend.settings.profiles import Profile
 from frontend.settings.settings import READ_ONLY_SESSION, STATEMENT_AUTHOR
 from frontend.sql import functions
 from frontend.sql.binder import bind
+from frontend.sql.binder.recording import RecordingContext, ScopedContext
 from frontend.sql.binder.statement import Variables
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.plan import refuse
@@ -49,6 +49,7 @@ from frontend.sql.plan.snapshot_privileges import Snapshot, history_denial
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics
+from frontend.sql.routines.results import ALL, Nesting, limited
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
@@ -68,15 +69,24 @@ PARSED_TEXT_MAX = 2000
 _starts_query = re.compile(r"[\s(]*(?:select|insert|update|delete|with|values)\b", re.IGNORECASE).match
 
 
-class PlanningContext(Context, Protocol):
+PLAN_SETTINGS = (
+    "timezone", "datestyle", "intervalstyle", "row_security", "session_replication_role", READ_ONLY_SESSION,
+    STATEMENT_AUTHOR, "restrict_nonsystem_relation_kind", "plpgsql.variable_conflict", "standard_conforming_strings",
+)  # fmt: skip
+"""The settings that plans and compiled routines depend on."""
+
+
+class Environment(NamedTuple):
+    """The inputs of a plan that come from the session. `settings` has the values of `PLAN_SETTINGS`."""
+
+    database: int
+    role: int
+    search_path: tuple[str, ...]
+    settings: tuple[str | None, ...]
+
+
+class PlanningContext(ScopedContext, Protocol):
     """The session state that planning depends on."""
-
-    def scope(self) -> int:
-        """Return a number that is equal exactly for sessions with the same name resolution and privileges."""
-
-    @property
-    def plan_scope(self) -> int:
-        """Return the part of the last `scope` that is in the plan cache's keys (see `PlanService.scopes`)."""
 
     @property
     def has_snapshot(self) -> bool:
@@ -108,6 +118,8 @@ class PlanService:
         # Compiled routines, and their call sites
         self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX, plan_bytes_max)
         self._scopes: BoundedCache[Any, int] = BoundedCache(10_000)
+        # The scopes that outlast DDL, by `Statistics.erasure_count` and environment
+        self.environments: BoundedCache[tuple[int, Environment], int] = BoundedCache(10_000)
         self._scope_numbers = count(1)
 
     def parse(self, sql: str) -> list[Parsed]:
@@ -158,36 +170,25 @@ class PlanService:
     ) -> tuple[int, int]:
         """Return two numbers that identify the inputs of a plan other than the SQL text, for use in cache keys.
 
-        The first identifies all inputs. The second omits the catalog's version if the same catalog determines both
-        names and privileges, and so outlasts DDL. A plan that is found by it must pass `PlannedStatement.is_valid`.
+        The first identifies all inputs. The second omits the versions of the catalog and the statistics if the same
+        catalog determines both names and privileges, and so outlasts DDL. A plan that is found by it must pass
+        `PlannedStatement.is_valid`.
 
         Args:
             authority_version: Version of the catalog that determines the role's privileges.
             role, session_role: OIDs of the current role and of the session's. The latter matters only for the past.
             is_historical: Whether the transaction reads at a client-chosen timestamp, which needs extra privileges.
         """
-        key = (
-            self.statistics.version,
-            catalog.database_oid,
-            role,
-            is_historical,
-            (is_historical or catalog.version != authority_version) and session_role,
-            search_path,
-            catalog.version != authority_version and settings.get("search_path"),  # It may name a newer schema.
-            settings.get("timezone"),
-            settings.get("datestyle"),
-            settings.get("intervalstyle"),
-            settings.get("row_security"),
-            settings.get("session_replication_role"),
-            settings.get(READ_ONLY_SESSION),
-            settings.get(STATEMENT_AUTHOR),
-            settings.get("restrict_nonsystem_relation_kind"),
-            settings.get("plpgsql.variable_conflict"),
-            settings.get("standard_conforming_strings"),  # It decides whether a routine is refused.
-        )
-        scope = self._scope_number((catalog.version, authority_version, key))
-        outlasts_ddl = catalog.version == authority_version and not is_historical and ENABLED.plan_dependencies
-        return scope, self._scope_number(key) if outlasts_ddl else scope
+        environment = Environment(catalog.database_oid, role, search_path, tuple(map(settings.get, PLAN_SETTINGS)))
+        is_past = is_historical or catalog.version != authority_version
+        past = is_past and (is_historical, session_role, settings.get("search_path"))  # It may name a newer schema.
+        scope = self._scope_number((catalog.version, authority_version, self.statistics.version, past, environment))
+        if is_past or not ENABLED.plan_dependencies:
+            return scope, scope
+        key = self.statistics.erasure_count, environment
+        if (lasting := self.environments.get(key)) is None:
+            self.environments.put(key, lasting := next(self._scope_numbers))
+        return scope, lasting
 
     def _scope_number(self, key: object) -> int:
         found = self._scopes.get(key)
@@ -215,15 +216,17 @@ class PlanService:
     def _cached(self, context: PlanningContext, key: object) -> PlannedStatement | None:
         scope = context.scope()
         found = self.prepared_plans.get((key, context.plan_scope))
-        return found if found is not None and found.is_valid(context, scope) else None
+        return found if found is not None and found.is_valid(context, scope, self.statistics) else None
 
-    def cached_lifted(self, context: PlanningContext, key: str, literals: Sequence[Any]) -> LiftedPlan | None:
+    def cached_lifted(self, context: PlanningContext, key: Hashable, literals: Sequence[Any]) -> LiftedPlan | None:
         """Return the cached plan for the result of `fingerprint`, or None. Hot path of unprepared statements."""
         scope = context.scope()
         found = self.plans.get((key, context.plan_scope))
         if found is not None and found.fixed:
             found = self.plans.get((key, context.plan_scope, found.fixed_values(literals)))
-        if found is not None and (found.planned.scope == scope or found.planned.is_valid(context, scope)):
+        if found is not None and (
+            found.planned.scope == scope or found.planned.is_valid(context, scope, self.statistics)
+        ):
             return found
         return None
 
@@ -239,6 +242,7 @@ class PlanService:
         if found is None:
             scope = context.plan_scope
             found = self._plan(context, node, parameter_types, lifted=False)
+            found.source = key
             if not found.bound.depends_on_bind_time and ENABLED.plan_cache:
                 self.prepared_plans.put((key, scope), found, plan_bytes(found, sql))
         return found
@@ -271,8 +275,72 @@ class PlanService:
                 error.position += parsed.position - 1
             raise
 
+    def plan_shape(self, context: PlanningContext, text: str) -> PlannedStatement | None:
+        """Cache and return the plan that `plan_text` would use, if any. The lifted literals need not be valid input."""
+        key, literals = fingerprint(text)
+        if literals is None or not ENABLED.literal_lifting:
+            return None
+        found = self.cached_lifted(context, key, literals)
+        return (
+            found or self._plan_lifted(context, parse(text, lift=True)[0], text, key, context.plan_scope, literals)
+        ).planned
+
+    def plan_dynamic(
+        self, context: PlanningContext, text: str, key: str, literals: Sequence[Any], nesting: Nesting
+    ) -> tuple[PlannedStatement, Sequence[Any]]:
+        """Do what `plan_text` does for one statement in a routine, given the result of `fingerprint`.
+
+        Clients do not share these plans, because a routine's statement has other rules under an old snapshot.
+        """
+        found = self.cached_lifted(context, (key, nesting), literals)
+        if found is None:
+            parsed = parse(text, lift=True)[0]
+            found = self._plan_lifted(context, parsed, text, (key, nesting), context.plan_scope, literals, nesting)
+        return found.planned, self.literal_values(context, found, text, literals, nesting)
+
+    def plan_nested(
+        self, context: PlanningContext, node: ast.Statement, arguments: Arguments, text: str
+    ) -> PlannedStatement:
+        """Do what `plan_inner` does, through the cache. The key is the syntax tree, of which `text` shows the size."""
+        if len(text) > LIFTED_CHARACTERS_MAX or not ENABLED.plan_cache:
+            return self.plan_inner(context, node, arguments)
+        try:
+            key = (repr((node, arguments.variables, arguments.types, len(arguments.values))),)
+        except RecursionError:
+            return self.plan_inner(context, node, arguments)
+        found = self._cached(context, key)
+        if found is None:
+            scope = context.plan_scope
+            found = self.plan_inner(context, node, arguments)
+            if not found.bound.depends_on_bind_time:
+                self.prepared_plans.put((key, scope), found, plan_bytes(found, "") + 3 * len(key[0]))
+        return found
+
+    def plan_cursor(
+        self, context: PlanningContext, node: ast.Statement, text: str, arguments: Arguments
+    ) -> tuple[PlannedStatement, Sequence[Any]]:
+        """Return the plan of a cursor's query, which is the whole of `text`, and its parameter values."""
+        variables = arguments.variables
+        key, literals = fingerprint(text)
+        if literals is not None and not arguments.values and ENABLED.literal_lifting:
+            with suppress(SqlError):  # Planning `node` reports the error with its position in the whole statement.
+                if variables is None:
+                    return self.plan_text(context, Parsed(node, text, 1), None)
+                nesting = Nesting(variables.relation, variables.transition_tables, ALL)
+                return self.plan_dynamic(context, text, key, literals, nesting)
+        if variables is not None:
+            return self.plan_nested(context, node, arguments, text), arguments.values
+        planned = self.plan(context, node, text, arguments.types)
+        _check_given(planned, node, len(arguments.values))
+        return planned, arguments.values
+
     def literal_values(
-        self, context: PlanningContext, lifted: LiftedPlan, text: str, literals: Sequence[Any]
+        self,
+        context: PlanningContext,
+        lifted: LiftedPlan,
+        text: str,
+        literals: Sequence[Any],
+        nesting: Nesting | None = None,
     ) -> Sequence[Any]:
         """Convert the literals of `text` to the plan's parameter types.
 
@@ -281,33 +349,44 @@ class PlanService:
         try:
             return lifted.parameters(literals, context)
         except SqlError:
-            self._plan_as_written(context, text)  # raises the same error, with a position
+            self._plan_as_written(context, text, nesting)  # raises the same error, with a position
             raise
 
-    def _plan_as_written(self, context: PlanningContext, text: str) -> PlannedStatement:
+    def _plan_as_written(self, context: PlanningContext, text: str, nesting: Nesting | None) -> PlannedStatement:
         """Plan an unprepared statement with its literals in place; raise 42P02 if it has parameters."""
-        return self._plan_literally(context, parse(text)[0].statement)
+        return self._plan_literally(context, parse(text)[0].statement, nesting)
 
-    def _plan_literally(self, context: PlanningContext, statement: ast.Statement) -> PlannedStatement:
-        planned = self._plan(context, statement, (), lifted=False)
+    def _plan_literally(
+        self, context: PlanningContext, statement: ast.Statement, nesting: Nesting | None = None
+    ) -> PlannedStatement:
+        planned = self._plan(context, statement, (), lifted=False, nesting=nesting)
         _check_given(planned, statement, 0)
         return planned
 
     def _plan_lifted(
-        self, context: PlanningContext, parsed: Parsed, text: str, key: str, scope: int, literals: Sequence[Any]
+        self,
+        context: PlanningContext,
+        parsed: Parsed,
+        text: str,
+        key: Hashable,
+        scope: int,
+        literals: Sequence[Any],
+        nesting: Nesting | None = None,
     ) -> LiftedPlan:
         fixed = parsed.fixed
         if parsed.lifted is None:
-            return LiftedPlan(self._plan_as_written(context, text), (), ())
+            return LiftedPlan(self._plan_as_written(context, text, nesting), (), ())
         try:
-            planned = self._plan(context, parsed.statement, (), lifted=True)
+            planned = self._plan(context, parsed.statement, (), lifted=True, nesting=nesting)
         except SqlError:
             # Plan the original text: either binding needs a literal's value, or the error needs its position.
-            planned = self._plan_as_written(context, text)
+            planned = self._plan_as_written(context, text, nesting)
             fixed = list(range(len(literals)))
         lifted = LiftedPlan(planned, parsed.lifted, fixed)
         if planned.bound.depends_on_bind_time or not ENABLED.plan_cache:
             return lifted
+        if nesting is None:
+            planned.source = text, None
         if lifted.fixed:
             self.plans.put((key, scope, lifted.fixed_values(literals)), lifted, plan_bytes(planned, text))
         self.plans.put((key, scope), lifted, plan_bytes(planned, text))
@@ -323,35 +402,41 @@ class PlanService:
         stored: bool = False,
         runs: bool = True,
         variables: Variables | None = None,
+        nesting: Nesting | None = None,
     ) -> PlannedStatement:
+        if nesting is not None:
+            node = limited(node, nesting.rows_max)
+            variables = Variables((), {}, {}, relation=nesting.relation, transition_tables=nesting.transition_tables)
         if self.profile.is_strict:
             check_syntax(node)
-        catalog, principal, reads_history = context.definitions, context.principal, context.reads_history
+        catalog, reads_history, statistics_version = context.definitions, context.reads_history, self.statistics.version
         with RecordingCatalog(catalog) as recording:
+            recorded: Any = RecordingContext(context, recording)
+            principal = recorded.principal
             bound = bind(
                 node,
                 recording,
-                context.search_path,
+                recorded.search_path,
                 parameter_types,
                 system_registry,
-                context,
+                recorded,
                 lifted=lifted,
                 stored=stored,
                 variables=variables,
                 principal=principal,
             )
             snapshot = None
-            if reads_history or catalog.version != principal.catalog.version:
+            if principal.catalog is not recording and (reads_history or catalog.version != principal.catalog.version):
                 if reads_history and context.tries_changes and not context.is_rollback_only:
                     # Unlike a rollback-only session, it may have committed a privilege for itself.
                     raise read_only.refused("read the past of a disposable node")
-                used = [*recording.dependencies.by_oid, *recording.dependencies.by_type]
+                used = [*recording.dependencies.by_oid, *recording.dependencies.lookups.get("_row_types", ())]
                 is_in_routine = variables is not None
                 snapshot = Snapshot(
                     catalog, context.catalog, reads_history, self.view.history.last_known, used, is_in_routine
                 )
-            planned = self._plan_bound(context, principal, bound, snapshot, recording, runs=runs)
-        planned.dependencies = recording.dependencies
+            planned = self._plan_bound(recorded, principal, bound, snapshot, recording, runs=runs)
+        planned.dependencies, planned.statistics_version = recording.dependencies, statistics_version
         return planned
 
     def _plan_bound(
@@ -511,4 +596,5 @@ def _check_given(planned: PlannedStatement, statement: ast.Statement, given: int
 
 PLANNING.add(PlanService.parse, PlanService.parse_query, PlanService.parse_lists)
 PLANNING.add(PlanService.plan, PlanService.plan_text, PlanService.plan_node, PlanService.plan_long_values)
+PLANNING.add(PlanService.plan_cursor)
 STATEMENT_PLANNERS.add(PlanService._plan, bind)

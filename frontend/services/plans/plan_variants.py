@@ -16,7 +16,7 @@ from typing import Any
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge
 from frontend.evaluation.safepoints import OPTIONAL, PLANNING, STATEMENT_PLANNERS
-from frontend.services.plans.plan_cache import BoundedCache, PlannedStatement
+from frontend.services.plans.plan_cache import BoundedCache, Outcomes, PlannedStatement
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
 from frontend.sql.compiler.row_functions import start_values
 from frontend.sql.executor.state import Batch, ExecutionState, size_of
@@ -66,6 +66,11 @@ class _Variant:
         cost = self.compiled.statement.cost
         self.is_costly = ENABLED.custom_plans and cost > CUSTOM_COST_MIN and bool(bound.parameters)
 
+    @property
+    def kinds(self) -> list[str]:
+        """Return a name for each probe's kind, which determines the form of its outcomes."""
+        return [classify.__qualname__ for _, classify in self.tests]
+
 
 def plan_statement(
     bound: logical.BoundStatement, catalog: RecordingCatalog, statistics: TableStatistics, *, is_remote: bool = False
@@ -86,10 +91,26 @@ class _Variants:
     def __init__(self, generic: _Variant, statistics: TableStatistics) -> None:
         self._generic = generic
         self._statistics = statistics
-        self._variants: BoundedCache[tuple[_Variant, Hashable], _Variant] = BoundedCache(VARIANTS_MAX)
+        self._variants: BoundedCache[tuple[_Variant, tuple[Hashable, ...]], _Variant] = BoundedCache(VARIANTS_MAX)
         self._custom: BoundedCache[Hashable, _Variant] = BoundedCache(CUSTOM_PLANS_MAX)
         compiled = replace(generic.compiled, run=self._run, run_inline=self._run_inline)
         self.planned = PlannedStatement(generic.bound, compiled, choose=self._choose)
+        self.planned.variants = self
+
+    def paths(self) -> list[list[Outcomes]]:
+        found: dict[_Variant, list[Any]] = {self._generic: []}
+        for (parent, outcomes), variant in self._variants.entries.items():
+            if parent in found and all(map(_is_coarse, outcomes)):
+                found.setdefault(variant, [*found[parent], tuple(zip(parent.kinds, outcomes, strict=True))])
+        return [*found.values()][1:]
+
+    def prepare(self, path: Sequence[Outcomes], catalog: Catalog) -> None:
+        found = self._generic
+        for step in path:
+            if found.kinds != [kind for kind, _ in step] or not self._generic.dependencies.hold(catalog):
+                return
+            outcomes = tuple([outcome for _, outcome in step])
+            found = self._variants.get((found, outcomes)) or self._added(found, outcomes, catalog)
 
     def _run(self, state: ExecutionState) -> Iterator[Any]:
         yield from self._choose(state).run(state)
@@ -118,10 +139,14 @@ class _Variants:
             return found
         variant = self._variants.get((found, outcomes))
         if variant is None or not variant.dependencies.hold(catalog):
-            known = {**found.outcomes, **dict(zip(found.probes, outcomes, strict=True))}
-            variant = self._replanned(found.bound, catalog, known, found.depth + 1) or found
-            self._variants.put((found, outcomes), variant)
+            variant = self._added(found, outcomes, catalog)
         return self._probed(variant, state, catalog) if variant.tests and variant is not found else variant
+
+    def _added(self, found: _Variant, outcomes: tuple[Hashable, ...], catalog: Catalog) -> _Variant:
+        known = {**found.outcomes, **dict(zip(found.probes, outcomes, strict=True))}
+        variant = self._replanned(found.bound, catalog, known, found.depth + 1) or found
+        self._variants.put((found, outcomes), variant)
+        return variant
 
     def _replanned(
         self, bound: logical.BoundStatement, catalog: Catalog, outcomes: Mapping[Probe, Hashable], depth: int
@@ -133,6 +158,12 @@ class _Variants:
                 return _Variant(bound, recording, self._statistics, outcomes, depth, self._generic.is_remote)
         except SqlError:
             return None
+
+
+def _is_coarse(outcome: Hashable) -> bool:
+    if isinstance(outcome, tuple):
+        return len(outcome) == 1 and isinstance(outcome[0], bool | None)
+    return isinstance(outcome, bool | float | None)
 
 
 def _outcome(

@@ -60,13 +60,16 @@ def _opened(
     client: Client, node: ast.DeclareCursor, query: ast.Statement, arguments: Arguments
 ) -> Generator[Signal, None, Portal]:
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
-    planned = client.services.planner.plan_inner(client.context, query, arguments)
+    if query is node.query:
+        planned, values = client.services.planner.plan_cursor(client.context, query, node.source, arguments)
+    else:
+        planned, values = client.services.planner.plan_inner(client.context, query, arguments), arguments.values
     view = routines.of(client).view_for_cursor(planned)
     planned = routines.of(client).plan_for_view(planned, query, arguments)
     if planned.bound.writes:
         _check_locking(node, query)
     code = 1 if node.binary else 0
-    portal = Portal(node.name, None, planned, arguments.values, (code,) * len(planned.columns), planned.columns)
+    portal = Portal(node.name, None, planned, values, (code,) * len(planned.columns), planned.columns)
     portal.sql = client.current_sql
     portal.created_us = postgres_now()
     portal.scroll = node.scroll is not False and not planned.bound.writes

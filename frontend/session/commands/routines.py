@@ -23,7 +23,6 @@ import sys
 import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import replace
 from functools import partial
 from itertools import islice
 from time import perf_counter, thread_time
@@ -36,7 +35,7 @@ from frontend.errors import Interrupted, SqlError, unsupported
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
 from frontend.offload.tasks import TICK, WRITABLE, Signal, read_error
-from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, text_bytes
+from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, result_class, text_bytes
 from frontend.session.commands.audit import note_error
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
@@ -45,7 +44,7 @@ from frontend.session.state.prepared import PreparedStatement, in_failed_transac
 from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
 from frontend.session.state.transaction_modes import MODES
-from frontend.sql.binder.collations import field_collations
+from frontend.sql.binder.recording import recorded
 from frontend.sql.ddl.routines.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.cursor_locks import indexes_committed_since
@@ -54,7 +53,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.snapshot_privileges import require_definer, spans_migration
-from frontend.sql.routines.results import ALL, ON_DEMAND, ONE_BY_ONE, WITHOUT_QUERIES, Result
+from frontend.sql.routines.results import ALL, ON_DEMAND, ONE_BY_ONE, WITHOUT_QUERIES, Nesting, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
@@ -63,7 +62,7 @@ from journal.event import LockStrength
 from storage import optimizations
 from storage.catalog.objects import Parameter, Routine, Table
 from storage.encoding.keys import PREFIX_LENGTH
-from storage.encoding.records import Record, record_class_for
+from storage.encoding.records import Record
 from storage.optimizations import ENABLED
 from storage.store import NEWEST
 from storage.waiting import ReadFailed, require_stack
@@ -74,9 +73,8 @@ if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.sql.binder.statement import Variables
     from frontend.sql.parser.statements import Parsed
-    from frontend.sql.plan.logical import Column
     from frontend.sql.routines.signatures import Body
-    from frontend.sql.routines.sites import Query, Values
+    from frontend.sql.routines.sites import LiftedQuery, Query, Validity, Values
     from frontend.transaction.visibility import Reader
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import View
@@ -201,7 +199,7 @@ class SessionRoutines:
             body="BEGIN RETURN QUERY EXECUTE $1; END",
         )  # fmt: skip
         site = CallSite(0, (oids.TEXT,), oids.RECORD, tuple([(f"c{n}", oid, -1) for n, oid in enumerate(types)]))
-        rows: Iterable[Sequence[Any]] = self._run(routine, self._compile(routine, site), (text,))
+        rows: Iterable[Sequence[Any]] = self._run(routine, self._compile(routine, site)[0], (text,))
         return rows
 
     def accumulator(self, site: CallSite) -> Accumulator:
@@ -293,23 +291,28 @@ class SessionRoutines:
 
     def _body(self, routine: Routine, site: CallSite) -> Body:
         """Return the compiled body, from the node's cache if possible."""
-        key = site.key, self.scope()
-        found: Body | None = self._bodies.get(key)
-        if found is None:
-            found = self._compile(routine, site)
+        self.scope()
+        key = site.key, self.context.plan_scope
+        found: tuple[Body, Validity, Routine] | None = self._bodies.get(key)
+        if found is None or found[2] is not routine or not found[1].holds(self.context):
+            found = *self._compile(routine, site), routine
             if ENABLED.plan_cache:
                 self._bodies.put(key, found, text_bytes(routine.body))
-        return found
+        return found[0]
 
-    def _compile(self, routine: Routine, site: CallSite) -> Body:
+    def _compile(self, routine: Routine, site: CallSite) -> tuple[Body, Validity]:
         from frontend.sql.routines.bodies import compile_routine
+        from frontend.sql.routines.sites import Validity
 
         context, reached = self.context, (*site.argument_types, site.result_type, site.relation)
         if context.catalog is not context.authority and is_redefined(context.definitions, context.authority, reached):
             context.refuse_snapshot(f"A type or table of function {routine.name} has changed since the snapshot.")
         outer, self.is_compiling = self.is_compiling, True
         try:
-            return compile_routine(context, routine, site, self.scope())
+            validity = Validity(self.scope(), context.plan_scope)
+            with_context = partial(compile_routine, routine=routine, site=site, validity=validity)
+            body, validity.dependencies = recorded(context, with_context)
+            return body, validity
         finally:
             self.is_compiling = outer
 
@@ -466,7 +469,7 @@ class SessionRoutines:
         routine = Routine(
             oid=0, name="inline_code_block", schema=0, kind="p", type=oids.VOID, language="plpgsql", body=node.body
         )
-        self._run(routine, self._compile(routine, CallSite(0, (), oids.VOID)), ())
+        self._run(routine, self._compile(routine, CallSite(0, (), oids.VOID))[0], ())
 
     def call_statement(self, node: ast.Call, arguments: Arguments) -> Generator[Signal, None, Record | None]:
         """Run CALL, and return the procedure's output parameters if it has any."""
@@ -474,6 +477,7 @@ class SessionRoutines:
         def evaluate() -> Record:
             services, query = self._client.services, ast.query_of_call(node)
             planned = services.planner.plan(self.context, query, repr(node), arguments.types)
+            planned.source = None
             if len(planned.parameters) > len(arguments.values):
                 services.planner.plan_inner(self.context, query, arguments)  # It raises the error.
             row: Record = self._rows_of(planned, self._runner.start(planned, arguments.values), 1)[0][0][0]
@@ -567,6 +571,9 @@ class SessionRoutines:
     def parse(self, text: str) -> list[Parsed]:
         return self._client.services.planner.parse(text)
 
+    def is_planned(self, key: str, nesting: Nesting) -> bool:
+        return self._client.services.planner.plans.get(((key, nesting), self.context.plan_scope)) is not None
+
     def _as_statement(self, attempt: Callable[[], Value]) -> Value:
         """Call `attempt`. At the top, call it again after each conflict, and nest the routines that it calls."""
         if not self._is_top:
@@ -578,7 +585,7 @@ class SessionRoutines:
             self._is_top = True
         return result
 
-    def execute(self, query: Query, values: Values) -> Result:
+    def execute(self, query: Query | LiftedQuery, values: Values) -> Result:
         if self._is_top:
             result = self._as_statement(partial(self._execute_at_top, query, values))
             if self._block.must_plan_again:
@@ -591,7 +598,7 @@ class SessionRoutines:
             self._block.advance_nested(self.depth)
         return result
 
-    def _execute_at_top(self, query: Query, values: Values) -> Result:
+    def _execute_at_top(self, query: Query | LiftedQuery, values: Values) -> Result:
         try:
             return self._execute(query, values)
         finally:
@@ -604,9 +611,12 @@ class SessionRoutines:
         if not self._is_top:  # At the top, `Runner.execute` advances the snapshot.
             self._block.advance_nested(self.depth)
 
-    def _execute(self, query: Query, values: Values) -> Result:
-        key = self.scope(), query.classes(values)
-        planned, record = query.compiled.get(key) or self._plan(query, values, key)
+    def _execute(self, query: Query | LiftedQuery, values: Values) -> Result:
+        if query.is_lifted is True:
+            planned, values = self._plan_lifted(query, values)
+        else:
+            key = self.scope(), query.classes(values)
+            planned = query.compiled.get(key) or self._plan(query, values, key)
         writes = planned.bound.writes
         if writes and self._is_read_only:
             raise _not_volatile(planned)
@@ -628,7 +638,7 @@ class SessionRoutines:
         if (rows_max := query.rows_max) <= ON_DEMAND:
             has_effects = planned.is_stepwise and (writes or planned.bound.volatile)
             if has_effects and (self.tasks.is_attempting or self.tasks.is_running_here):
-                return Result([], 0, record, self._open_loop(planned, state, rows_max))
+                return Result([], 0, planned.record, self._open_loop(planned, state, rows_max))
             if planned.has_early_effects:
                 warn_of_early_effects(self.context, "a query in a routine")
             rows_max = ALL
@@ -636,7 +646,7 @@ class SessionRoutines:
         if writes and transaction.has_remote_locks:
             confirm_locks(transaction)
         self.context.known_scope = 0
-        return Result(rows, count if planned.tag == "SELECT" else state.processed, record)
+        return Result(rows, count if planned.tag == "SELECT" else state.processed, planned.record)
 
     def view_for_cursor(self, planned: PlannedStatement) -> Reader | None:
         """Return what a new cursor must read in a STABLE or IMMUTABLE routine, else None. Raise 0A000 if it writes."""
@@ -670,13 +680,15 @@ class SessionRoutines:
         with block.hiding(newer):
             return self._client.services.planner.plan_inner(self.context, node, arguments)
 
-    def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
-        variables = query.binder_variables(values)
-        planned = self._client.services.planner.plan_inner(self.context, query.node, Arguments(values, (), variables))
-        found = planned, _record_class(planned.columns) if planned.returns_rows else None
+    def _plan(self, query: Query, values: Values, key: Any) -> PlannedStatement:
+        arguments = Arguments(values, (), query.binder_variables(values))
+        planned = self._client.services.planner.plan_nested(self.context, query.node, arguments, query.text)
         if ENABLED.plan_cache and not planned.bound.depends_on_bind_time:
-            query.keep(key, found)
-        return found
+            query.keep(key, planned)
+        return planned
+
+    def _plan_lifted(self, query: LiftedQuery, literals: Values) -> tuple[PlannedStatement, Values]:
+        return self._client.services.planner.plan_dynamic(self.context, query.text, query.key, literals, query.nesting)
 
     def _rows_of(self, planned: PlannedStatement, state: ExecutionState, rows_max: int) -> tuple[list[Any], int]:
         """Run a plan to completion, and return (up to `rows_max` of its rows, the number of all)."""
@@ -725,7 +737,7 @@ class SessionRoutines:
         if isinstance(node, ast.DeclareCursor | ast.CloseCursor):
             self._note_cursor(node, text)
         count = result.tag.rpartition(" ")[2]
-        record = None if result.columns is None else _record_class(result.columns)
+        record = None if result.columns is None else result_class(result.columns)
         return Result(result.rows, int(count) if count.isdigit() else count_of(result.rows), record)
 
     def _run_command(self, steps: Generator[Signal, None, Value]) -> Value:
@@ -843,6 +855,7 @@ ROUTINE_STEPS.add(
     SessionRoutines._run_plan,
     SessionRoutines._compile,
     SessionRoutines._plan,
+    SessionRoutines._plan_lifted,
     SessionRoutines._open_loop,
     SessionRoutines._rows_of,
 )
@@ -881,11 +894,6 @@ class _Rows:
 def _as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
     return run()
     yield TICK
-
-
-def _record_class(columns: Sequence[Column]) -> type[Record]:
-    declared = [replace(column, type=column.domain, typmod=-1) if column.domain else column for column in columns]
-    return record_class_for(declared, field_collations(columns))
 
 
 def _matches(conditions: frozenset[str], code: str) -> bool:

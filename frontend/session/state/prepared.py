@@ -14,14 +14,14 @@ from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
 from frontend.services.plans.bulk_values import find_values, parameter_rows, plan_prepared
 from frontend.services.plans.parameter_lists import plan_lists
-from frontend.services.plans.plan_cache import PLANNABLE, BoundedCache, PlannedStatement, text_bytes
+from frontend.services.plans.plan_cache import NO_ARGUMENTS, PLANNABLE, BoundedCache, PlannedStatement, text_bytes
 from frontend.services.plans.plan_service import PARSED_TEXT_MAX
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
-from frontend.sql.parser.fingerprint import LIST_ITEMS_MIN, without_comments
+from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, LIST_ITEMS_MIN, without_comments
 from frontend.sql.parser.parameter_lists import find_lists
 from frontend.types.encodings import binary_recoder, recoder_for
 from frontend.types.registry import binary_decoder, text_decoder
@@ -179,6 +179,7 @@ class Statements:
             prepared = plan_prepared(self._planner, self._context, statement.values, types)
         elif statement.lists and (found := plan_lists(self._planner, self._context, statement.lists, types)):
             prepared = found[0], found[1].parameters
+            found[0].source = (statement.sql, types) if len(statement.sql) <= LIFTED_CHARACTERS_MAX else None
             if len(statement.sql) <= PARSED_TEXT_MAX:
                 self._planner.prepared_lists.put((statement.sql, types, validity), found[1], text_bytes(statement.sql))
         if prepared is None:
@@ -274,6 +275,11 @@ class Statements:
             with as_of.planning_at(self._context, query.as_of):
                 return self._planner.plan_node(self._context, query.query, types, runs=False).parameters
         if isinstance(query, PLANNABLE):
+            if isinstance(node, ast.DeclareCursor) and not self._context.is_read_only_session:
+                if "$" in node.source or types:
+                    return self._planner.plan(self._context, query, node.source, types).parameters
+                self._planner.plan_cursor(self._context, query, node.source, NO_ARGUMENTS)
+                return ()
             return self._planner.plan_node(self._context, query, types, runs=False).parameters
         return statement.declared
 

@@ -92,9 +92,7 @@ def bind_any_call(
         name = named_by(given)
     names: Sequence[str] = node.names if named_by is None else ["pg_catalog", name]
     if not node.oid:
-        procs = visible_functions(binding, names, position)
-        if binding.catalog.types:
-            procs = with_constructors(binding, names, procs)
+        procs = with_constructors(binding, names, visible_functions(binding, names, position))
     else:  # An overload that was added later must not take the call over.
         is_type = is_user_type(node.oid) or binding.catalog.relation_of_type(node.oid) is not None
         procs = [] if is_type else [function_by_oid(binding.catalog, node.oid)]

@@ -29,7 +29,7 @@ _MULTIRANGES = ("nummultirange()", "nummultirange(_numrange)")
 def with_constructors(binding: StatementBinding, names: Sequence[str], procs: list[Proc]) -> list[Proc]:
     """Return the functions of a name with its constructors, in search order. A constructor has the OID of its type."""
     catalog, name = binding.catalog, names[-1]
-    if not any(isinstance(each, UserRange | UserMultirange) for each in catalog.named(name)):
+    if not any(isinstance(each, UserRange | UserMultirange) for each in catalog.types_named(name)):
         return procs
     found: list[Proc] = []
     for schema, record in searched_schemas(catalog, binding.search_path, names):

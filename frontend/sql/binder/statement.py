@@ -24,6 +24,7 @@ from frontend.evaluation.context import PLAIN_CONTEXT
 from frontend.settings.settings import split_identifiers
 from frontend.sql.binder.collations import Derived, RowOrder, derive, inherit
 from frontend.sql.binder.definitions import StoredLiteral, Tree, stored_tree
+from frontend.sql.binder.recording import RecordingContext
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
@@ -357,8 +358,9 @@ class StatementBinding:
         """
         while self.unchecked_literals:
             type_oid, text, typmod, position = self.unchecked_literals.pop(0)
+            context = self.context.unrecorded() if isinstance(self.context, RecordingContext) else self.context
             try:
-                self.types.input(type_oid, text, typmod, self.context)
+                self.types.input(type_oid, text, typmod, context)
             except SqlError as error:
                 error.position = error.position or position or None
                 raise

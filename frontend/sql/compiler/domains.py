@@ -110,12 +110,12 @@ def check_domain(oid: int, value: Any, context: Context) -> Any:
     key = oid, id(catalog.temporary_schema)
     found = _latest.get(key)
     if found is None or catalog.objects.get(oid) is not found.records[0] or not found.dependencies.hold(catalog):
-        if not (records := domains_of(catalog, oid)):
+        if not domains_of(catalog, oid):
             raise SqlError("42704", f"type with OID {oid} does not exist")
         if len(_latest) >= CACHED_MAX:
             _latest.clear()
         with RecordingCatalog(catalog) as recording:
-            found = _latest[key] = _compile(records, recording, context)
+            found = _latest[key] = _compile(domains_of(recording, oid), recording, context)
     check_functions(context, found.functions)
     if value is None and found.not_null:
         refused = partial(SqlError, "23502", f"domain {Types(catalog).name(oid)} does not allow null values")

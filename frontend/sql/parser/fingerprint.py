@@ -29,10 +29,10 @@ The kind of a number depends on its magnitude, because the magnitude determines 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from decimal import Decimal
 from functools import lru_cache
-from itertools import accumulate
+from itertools import accumulate, islice
 from typing import Any
 
 from frontend.errors import SqlError
@@ -215,3 +215,18 @@ def literals_of(text: str) -> list[tuple[int, int, LiftedKind]] | None:
     spans = [match.span() for match in matches if match[0][0] != '"']
     firsts = accumulate([len(value) if isinstance(value, list) else 1 for value in values], initial=0)
     return [(*spans[first], _KINDS[rest[0]]) for rest, first in zip(key.split("\0")[1:], firsts, strict=False)]
+
+
+_PLACEHOLDERS = {"i": "1", "l": str(2**32), "n": "1.0", "s": "''"}
+
+
+def without_values(text: str, kept: Collection[int]) -> str:
+    """Return a text with the same fingerprint, in which only the literals with these indexes have their values."""
+    key, values = fingerprint(text)
+    pieces = _split(without_comments(text))
+    places = iter([place for place in range(1, len(pieces), 2) if pieces[place][0] != '"'])
+    for index, (rest, value) in enumerate(zip(key.split("\0")[1:], values or (), strict=True)):
+        for place in islice(places, len(value) if isinstance(value, list) else 1):
+            if index not in kept:
+                pieces[place] = _PLACEHOLDERS[rest[0].lower()]
+    return "".join(pieces)

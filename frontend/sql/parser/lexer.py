@@ -256,6 +256,8 @@ def _raw_token_spans(tokenizer: sqlglot_tokens.Tokenizer, text: str) -> tuple[li
             pieces = tokenizer.tokens
             is_whole = False
         if start + size >= len(text):
+            if not start:
+                return [(piece.start, piece.end + 1) for piece in pieces], is_whole
             spans.extend((start + piece.start, start + piece.end + 1) for piece in pieces)
             return spans, is_whole
         sure = len(pieces) - _CHUNK_OVERLAP_TOKENS
@@ -386,7 +388,7 @@ def _add_tokens(text: str, spans: list[tuple[int, int]], result: Tokens) -> None
             if end < len(text) and ((first == ":" and text[end] in ":=") or (first == "." and text[end] == ".")):
                 end += 1
                 index += 1
-            result.add(text[start:end], text[start:end], start, end)
+            result.add(symbol := text[start:end], symbol, start, end)
 
 
 def _number(text: str, spans: list[tuple[int, int]], index: int, result: Tokens) -> int:

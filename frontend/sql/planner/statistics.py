@@ -5,7 +5,7 @@ its results as ordinary rows in a reserved statistics relation, so they are repl
 one node samples a table after many changes (`frontend.services.jobs.auto_analyze`). The newer result is used.
 
 Cached plans suit the table sizes that they were made for. `version` changes when a table has grown or shrunk
-severalfold or its value distribution has changed. Each plan is then rebuilt on its next use.
+severalfold or its value distribution has changed. Each plan for that table is then rebuilt on its next use.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from frontend.sql.planner.auto_statistics import AutoAnalysis, AutoStatistics
 from frontend.sql.planner.sampling import Analysis, IndexedExpression, KnownColumn
 from frontend.transaction.write_buffer import UNCHECKED
 from journal.event import LockStrength
-from storage.catalog.objects import STATISTICS_STORAGE_ID, is_temporary
+from storage.catalog.objects import STATISTICS_STORAGE_ID, Table, is_temporary
 from storage.encoding.keys import prefix
 from storage.encoding.rows import encode_row, row_decoder
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from frontend.transaction.transaction import Transaction
-    from storage.catalog.objects import Table
+    from storage.catalog.dependencies import CatalogDependencies
     from storage.local.temporary_tables import TemporaryStore
     from storage.tables import Tables
 
@@ -95,14 +95,16 @@ class Statistics:
         directory: Where the results of automatic ANALYZE are saved. None keeps them only in memory.
 
     Attributes:
-        version: Incremented when previously cached plans should be discarded.
+        version: Incremented when some cached plans should be discarded (see `are_current`).
+        erasure_count: Incremented when all of them must be.
     """
 
     def __init__(self, view: Tables, temporary: TemporaryStore, directory: Path | None = None) -> None:
         self._view = view
         self._row_count = view.sizes.row_count
         self._temporary = temporary
-        self.version = 0
+        self.version = self.erasure_count = 0
+        self._renewed: dict[int, int] = {}  # by storage id: the first version with the table's present statistics
         self._automatic = AutoStatistics(view, directory)
         # by storage id: the result of ANALYZE, encoded and decoded
         self._stored: dict[int, tuple[bytes, Analysis]] = {}
@@ -125,7 +127,7 @@ class Statistics:
         found = self._newest(table, snapshot)
         self._by_snapshot[table.storage] = snapshot, found
         if asked is not None and found is not asked[1] and _differs(asked[1], found):  # ANALYZE has run on some node
-            self._renew()
+            self._renew(table.storage)
         return found
 
     def _newest(self, table: Table, snapshot: int) -> Analysis | None:
@@ -201,7 +203,7 @@ class Statistics:
         data = self._automatic.keep(table.storage, result)
         del self._by_snapshot[table.storage]
         if _differs(before, self.analysis(table)):
-            self._renew()
+            self._renew(table.storage)
         return data
 
     def rows(self, table: Table) -> float:
@@ -233,28 +235,35 @@ class Statistics:
 
     def check_row_count_drift(self) -> None:
         """Invalidate cached plans if a table has grown or shrunk by more than the factor `DRIFT` since planning."""
-        for storage, planned in self._planned_rows.items():
+        for storage, planned in list(self._planned_rows.items()):
             now = max(float(self._row_count(storage).rows), FEW_ROWS)
             before = max(planned, FEW_ROWS)
             if not before / DRIFT <= now <= before * DRIFT:
-                self._renew()
-                return
+                self._renew(storage)
 
-    def _renew(self) -> None:
+    def _renew(self, storage: int) -> None:
+        self._renewed[storage] = self.version + 1
         self.version += 1
-        self._planned_rows.clear()
+        self._planned_rows.pop(storage, None)
+
+    def are_current(self, version: int, dependencies: CatalogDependencies) -> bool:
+        """Check whether the statistics of an earlier `version` still suit the tables that a plan has looked up."""
+        return version == self.version or not any(
+            isinstance(each, Table) and self._renewed.get(each.storage, 0) > version for each in dependencies.results()
+        )
 
     def erase(self, before_us: int) -> None:
         """Discard the samples from before a timestamp, after the storage view has deleted its own. Raises OSError."""
         self._automatic.erase(before_us)
-        for cache in (self._stored, self._by_snapshot, self._columns):
+        for cache in (self._stored, self._by_snapshot, self._columns, self._planned_rows):
             cache.clear()
-        self._renew()
+        self.erasure_count += 1
+        self.version += 1
 
     def forget(self, storages: set[int]) -> None:
         """Discard the state of all storage ids except `storages`, the ones that tables still use."""
         self._automatic.forget(storages)
-        for kept in (self._stored, self._by_snapshot, self._changes_at_analysis, self._planned_rows):
+        for kept in (self._stored, self._by_snapshot, self._changes_at_analysis, self._planned_rows, self._renewed):
             for storage in kept.keys() - storages:
                 del kept[storage]
         for storage, attribute in list(self._columns):

@@ -17,6 +17,7 @@ from frontend.sql.binder.types import POLYMORPHIC, stored_fields
 from frontend.sql.parser.nonstandard_strings import require_standard
 from frontend.sql.routines import aggregates, plpgsql, sql_functions
 from frontend.sql.routines.signatures import Body, call_types, direct_call
+from frontend.sql.routines.sites import Validity
 from frontend.types import oids
 from frontend.types.representations import checked_encoder
 from storage.catalog.catalog import Catalog
@@ -39,7 +40,7 @@ def validate(context: Context, routine: Routine) -> None:
         plpgsql.parsed_body(routine)
 
 
-def compile_routine(context: Context, routine: Routine, site: CallSite, scope: int) -> Body:
+def compile_routine(context: Context, routine: Routine, site: CallSite, validity: Validity) -> Body:
     """Compile a routine for a call. The arguments of a trigger function are (`TriggerData`, OLD, NEW)."""
     if routine.type == oids.TRIGGER and not site.relation:
         where = f'compilation of PL/pgSQL function "{routine.name}" near line 1'
@@ -53,9 +54,9 @@ def compile_routine(context: Context, routine: Routine, site: CallSite, scope: i
     if not routine.is_standard_body:
         require_standard(context, routine.body)
     if routine.language == "sql":
-        body = sql_functions.compile_body(context, routine, types, scope, site.use)
+        body = sql_functions.compile_body(context, routine, types, site.use)
     else:
-        body = plpgsql.compile_body(context, routine, types, scope, site)
+        body = plpgsql.compile_body(context, routine, types, validity, site)
     records = {
         place: record_class_for(fields, field_collations(fields))
         for place, (wanted, given) in enumerate(zip(routine.signature, site.argument_types, strict=False))

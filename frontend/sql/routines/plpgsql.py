@@ -87,8 +87,10 @@ def validate(context: Context, routine: Routine, types: CallTypes) -> None:
     _variable_columns(context, routine, parsed_body(routine), types, oids.RECORD)
 
 
-def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int, site: CallSite) -> Body:
-    """Compile a PL/pgSQL routine for one scope and one combination of types."""
+def compile_body(
+    context: Context, routine: Routine, types: CallTypes, validity: sites.Validity, site: CallSite
+) -> Body:
+    """Compile a PL/pgSQL routine for one combination of types."""
     relation = context.catalog.objects.get(site.relation)
     try:
         body = parsed_body(routine)
@@ -98,7 +100,7 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
             error.internal_query, error.internal_position, error.position = routine.body, error.position, None
         raise
     conflict = body.conflict or context.get_setting("plpgsql.variable_conflict") or "error"
-    layout = sites.Layout(columns, scope, conflict, site.relation, site.transition_tables)
+    layout = sites.Layout(columns, validity, conflict, site.relation, site.transition_tables)
     if relation is not None:
         types = types._replace(result=oids.RECORD, fields=types.binding.types.fields(columns[0].type))
     replaced: set[tree.Variable] = set()
@@ -244,10 +246,11 @@ class _Compiler:
         self.line(" = ".join([*[f"v{each.number}" for each in variables if each not in inputs], "None"]))
         self.line(f"{self.values(inputs)} = arguments")
         self.line(f"{self.found} = has_returned = False; count = jump = 0")
+        self.line(f"valid_scope = {self.name(self.layout.validity)}.scope")
         for variable in self.replaced:
             self.line(f"assigned{variable.number} = None")
         if self.rows:
-            self.line(f"row_scope, row_catalog = {self.layout.scope}, context.catalog")
+            self.line("row_scope, row_catalog = valid_scope, context.catalog")
         if routine.returns_set:
             self.line("output = session.new_rows()")
         self.statement(self.body.block)
@@ -296,7 +299,7 @@ class _Compiler:
             code = (self.expressions.test if is_test else self.expressions.code)(site.in_place, self.scope)
         except SqlError:
             return call  # The site raises the error again if the expression runs.
-        return f"(({code}) if context.known_scope == {self.layout.scope} or {name}.holds(session) else {call})"
+        return f"(({code}) if context.known_scope == valid_scope or {name}.holds(session) else {call})"
 
     def typed(self, sql: tree.Sql, type_oid: int) -> str:
         return self.value(sql, lambda query, value: conversions.assigned(query, value, type_oid))

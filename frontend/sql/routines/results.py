@@ -6,6 +6,9 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
+import msgspec
+
+from frontend.sql.parser import ast
 from storage.encoding.records import Record
 
 ALL = -1
@@ -16,6 +19,21 @@ ON_DEMAND = -2
 
 ONE_BY_ONE = -3
 """Like `ON_DEMAND`, for an SQL function in a select list. Its query is not among the session's cursors."""
+
+
+class Nesting(NamedTuple):
+    """What the plan of a statement without variables takes from its routine. See `Variables` and `limited`."""
+
+    relation: int
+    transition_tables: tuple[str, ...]
+    rows_max: int
+
+
+def limited(node: ast.Statement, rows_max: int) -> ast.Statement:
+    """Give a query without a LIMIT the number of rows to keep as one."""
+    if rows_max > 0 and isinstance(node, ast.Select) and node.limit is None:
+        return msgspec.structs.replace(node, limit=ast.Constant("integer", str(rows_max)))
+    return node
 
 
 class Result(NamedTuple):

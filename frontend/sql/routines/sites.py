@@ -8,32 +8,38 @@ the values of the variables that it names (`Site.variables`), which are its para
     Conversion    code that takes one more value     apply(session, values, value, type) ──▶ converted value
     Evaluation    an expression and its conversion   evaluate(session, values) ──▶ converted value
 
-Sites are shared by all sessions with the same scope. Hot path: `Query.run`, `Conversion.apply`, `Evaluation.evaluate`.
+DDL changes the scope. A query then finds its plan in the node's plan cache, and other code is kept if its recorded
+dependencies hold. Sites are shared by all sessions that share the body.
+
+Hot path: `Query.run`, `Conversion.apply`, `Evaluation.evaluate`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
-
-import msgspec
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.binder import statement as binder
 from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.recording import ScopedContext, is_reusable, recorded
 from frontend.sql.binder.variables import parameter_value
 from frontend.sql.compiler.plan import can_run_inline
 from frontend.sql.compiler.row_writer import expression_function
 from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.planner.rewrite import simplify_tree
-from frontend.sql.routines.results import Result
+from frontend.sql.routines.results import Nesting, Result, limited
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.records import field_types, field_typmods
+from storage.catalog.dependencies import CatalogDependencies
 from storage.encoding.records import Record
 
 if TYPE_CHECKING:
@@ -67,7 +73,7 @@ class Session(Protocol):
     """What a compiled body needs from the session (`frontend.session.commands.routines`)."""
 
     @property
-    def context(self) -> Context: ...
+    def context(self) -> ScopedContext: ...
 
     def scope(self) -> int:
         """Return a number that is equal exactly for sessions with the same name resolution and privileges."""
@@ -77,7 +83,10 @@ class Session(Protocol):
 
     def parse(self, text: str) -> list[Parsed]: ...
 
-    def execute(self, query: Query, values: Values) -> Result:
+    def is_planned(self, key: str, nesting: Nesting) -> bool:
+        """Check whether a text with this fingerprint has been planned, which shows that it is a query or DML."""
+
+    def execute(self, query: Query | LiftedQuery, values: Values) -> Result:
         """Plan and run a query or DML statement."""
 
     def command(self, node: ast.Statement, text: str, variables: binder.Variables | None, values: Values) -> Result:
@@ -116,16 +125,40 @@ class Session(Protocol):
         """Let other sessions run if the time slice is over. Raise 57014 if the statement has been canceled."""
 
 
+@dataclass(slots=True)
+class Validity:
+    """The scopes in which a compiled body is valid.
+
+    Attributes:
+        scope: The latest such scope that a session has had. The default is no session's.
+        plan_scope, dependencies: What all of them have in common.
+    """
+
+    scope: int = -1
+    plan_scope: int = -1
+    dependencies: CatalogDependencies | None = None
+
+    def holds(self, context: ScopedContext) -> bool:
+        """Check whether the body would be compiled in the same way now."""
+        scope = context.scope()
+        if scope != self.scope:
+            if context.plan_scope != self.plan_scope or not (
+                self.dependencies and is_reusable(context, self.dependencies)
+            ):
+                return False
+            self.scope = scope
+        return True
+
+
 class Layout(NamedTuple):
     """What the sites of one body share.
 
     Attributes:
         columns: The name and type of each variable, by number.
-        scope: The scope for which the body was compiled.
     """
 
     columns: Sequence[logical.Column]
-    scope: int
+    validity: Validity
     conflict: str = "use_column"
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
@@ -169,6 +202,7 @@ class Site:
         self._columns = [layout.columns[variable.number] for variable in numbers]
         self._records = [place for place, column in enumerate(self._columns) if column.type == oids.RECORD]
         self.compiled: dict[object, Any] = {}
+        self._lasting: dict[object, tuple[CatalogDependencies, Any]] = {}
 
     def classes(self, values: Values) -> object:
         """Return the classes of the records among `values`, which determine their fields."""
@@ -179,6 +213,27 @@ class Site:
         if len(self.compiled) >= VARIANTS_MAX:
             self.compiled.clear()
         self.compiled[key] = compiled
+
+    def obtain(
+        self, session: Session, variant: tuple[object, ...], build: Callable[[Context], tuple[Any, bool]]
+    ) -> Any:
+        """Return what `compiled` lacks for (scope, *variant): that of an earlier scope if it is valid, or a new one.
+
+        Args:
+            build: Returns (the result, whether it may be kept). It must use only the context that it is given.
+        """
+        context = session.context
+        scope, key = context.scope(), (context.plan_scope, variant)
+        dependencies, found = self._lasting.get(key, (None, None))
+        if dependencies is None or not is_reusable(context, dependencies):
+            (found, may_keep), dependencies = recorded(context, build)
+            if not may_keep:
+                return found
+            if len(self._lasting) >= VARIANTS_MAX:
+                self._lasting.clear()
+            self._lasting[key] = dependencies, found
+        self.keep((scope, *variant), found)
+        return found
 
     def binder_variables(self, values: Values | None, last: logical.Column | None = None) -> binder.Variables:
         """Describe the variables to the binder. Without `values`, the fields of records are unknown.
@@ -224,6 +279,8 @@ class Query(Site):
         described: The statement's line of CONTEXT, if it is not the usual one.
     """
 
+    is_lifted: Literal[False] = False
+
     def __init__(
         self,
         layout: Layout,
@@ -233,9 +290,7 @@ class Query(Site):
         described: str | None = None,
     ) -> None:
         super().__init__(layout, sql, given)
-        node = sql.statement
-        if rows_max > 0 and isinstance(node, ast.Select) and node.limit is None:
-            node = msgspec.structs.replace(node, limit=ast.Constant("integer", str(rows_max)))
+        node = limited(sql.statement, rows_max)
         self._is_call = isinstance(node, ast.Call) and not ast.is_job_wait(node)
         self.node = ast.query_of_call(node) if isinstance(node, ast.Call) and self._is_call else node
         self.text = sql.text
@@ -260,7 +315,41 @@ class Query(Site):
         return None if error.internal_query is self.text and self.text in self._described else self._described
 
 
-STATEMENT_METHODS.add(Query.run)
+@dataclass(slots=True)
+class LiftedQuery:
+    """One execution of a dynamic query or DML statement. Its values are its literals, and `key` is its fingerprint."""
+
+    text: str
+    key: str
+    nesting: Nesting
+    rows_max: int
+    is_lifted: Literal[True] = True
+
+    @property
+    def node(self) -> ast.Statement:
+        """Parse the statement with its literals in place."""
+        return limited(parse(self.text)[0].statement, self.rows_max)
+
+    def binder_variables(self, values: Values) -> binder.Variables:
+        """Describe the routine to the binder."""
+        relation, transition_tables, _ = self.nesting
+        return binder.Variables((), {}, {}, relation=relation, transition_tables=transition_tables)
+
+    def run(self, session: Session, literals: Values) -> Result:
+        """Run the statement."""
+        try:
+            return session.execute(self, literals)
+        except SqlError as error:
+            if error.position is not None:
+                error.internal_query, error.internal_position, error.position = self.text, error.position, None
+            raise
+
+    def context_line(self, error: SqlError) -> str | None:
+        """Return the statement's line of CONTEXT, or None if the error already quotes it."""
+        return None if error.internal_query is self.text else f'SQL statement "{self.text}"'
+
+
+STATEMENT_METHODS.add(Query.run, LiftedQuery.run)
 
 
 class Conversion(Site):
@@ -283,33 +372,32 @@ class Conversion(Site):
         key = context.known_scope or session.scope(), kind, self.classes(values)
         function = self.compiled.get(key)
         if function is None:
-            last = logical.Column(id=0, name="", type=type_oid)
-            query = self.new_query(context, self.binder_variables((*values, value), last))
-            given: logical.Expression = parameter_value(query.binding, len(values) + 1)
-            if value is None and type_oid == oids.RECORD:
-                given = logical.Constant(type=oids.UNKNOWN, value=None)
-            try:
-                function = self._compile(session, key, query, self.finish(query, given))
-            except UnknownFields:
-                raise unsupported("conversion of a nested record to a composite type") from None
-            except SqlError as error:
-                self.locate(error)
-                raise
+            function = self.obtain(session, key[1:], partial(self._conversion, values, value, type_oid))
         return function(context, *values, value)
 
-    def _compile(
-        self, session: Session, key: object, query: binder.Query, expression: logical.Expression
-    ) -> Callable[..., Any]:
+    def _conversion(self, values: Values, value: Any, type_oid: int, context: Context) -> tuple[Any, bool]:
+        last = logical.Column(id=0, name="", type=type_oid)
+        query = self.new_query(context, self.binder_variables((*values, value), last))
+        given: logical.Expression = parameter_value(query.binding, len(values) + 1)
+        if value is None and type_oid == oids.RECORD:
+            given = logical.Constant(type=oids.UNKNOWN, value=None)
+        try:
+            return self._compile(query, self.finish(query, given))
+        except UnknownFields:
+            raise unsupported("conversion of a nested record to a composite type") from None
+        except SqlError as error:
+            self.locate(error)
+            raise
+
+    def _compile(self, query: binder.Query, expression: logical.Expression) -> tuple[Callable[..., Any], bool]:
         binding = query.binding
         if not is_simple(query, expression):
             raise unsupported("a subquery in the subscript of an assignment")
-        check_functions(session.context, binding.functions)
+        check_functions(binding.context, binding.functions)
         binding.check_literals()
         columns = [logical.ColumnRef(type=oid, id=number) for number, oid in enumerate(binding.parameters, 1)]
         function = expression_function(as_columns(expression, range(1, len(columns) + 1)), *columns)
-        if not binding.literal_context.is_time_dependent:
-            self.keep(key, function)
-        return function
+        return function, not binding.literal_context.is_time_dependent
 
 
 class Evaluation(Conversion):
@@ -347,10 +435,14 @@ class Evaluation(Conversion):
     def holds(self, session: Session) -> bool:
         """Check whether the expression still means `in_place`. Otherwise the body must call `evaluate`."""
         scope = session.context.known_scope or session.scope()
-        found: bool | None = scope == self.layout.scope or self.compiled.get(scope)
+        validity = self.layout.validity
+        found: bool | None = scope == validity.scope or self.compiled.get((scope,))
         if found is None:
-            self.keep(scope, found := self.bind_in_place(session.context) == self.in_place)
+            return validity.holds(session.context) or bool(self.obtain(session, (), self._binds_in_place))
         return found
+
+    def _binds_in_place(self, context: Context) -> tuple[bool, bool]:
+        return self.bind_in_place(context) == self.in_place, True
 
     def bind_simple(self, query: binder.Query) -> logical.Expression | None:
         """Bind the expression and its conversion, or return None if it must run as a query."""
@@ -368,7 +460,7 @@ class Evaluation(Conversion):
         """Return the converted value. Raise 42601 or 21000 if the query has several columns or rows."""
         context = session.context
         key = context.known_scope or session.scope(), self.classes(values)
-        function = self.compiled.get(key) or self._prepare(session, values, key)
+        function = self.compiled.get(key) or self.obtain(session, key[1:], partial(self._prepare, values))
         if function is not self._query:
             return function(context, *values)
         rows, _, record, _ = self._query.run(session, values)
@@ -379,18 +471,15 @@ class Evaluation(Conversion):
             raise SqlError("21000", "query returned more than one row", context=f"query: {self._query.text}")
         return self.apply(session, values, rows[0][0] if rows else None, record.types[0])
 
-    def _prepare(self, session: Session, values: Values, key: object) -> Any:
-        query = self.new_query(session.context, self.binder_variables(values))
+    def _prepare(self, values: Values, context: Context) -> tuple[Any, bool]:
+        query = self.new_query(context, self.binder_variables(values))
         try:
             expression = self.bind_simple(query)
         except SqlError as error:
             error.context = self._query.context_line(error) if error.position is None else None
             self.locate(error)
             raise
-        if expression is not None:
-            return self._compile(session, key, query, expression)
-        self.keep(key, self._query)
-        return self._query
+        return (self._query, True) if expression is None else self._compile(query, expression)
 
 
 def only_expression(node: ast.Statement) -> ast.Expression | None:

@@ -50,7 +50,7 @@ def _namespace(label: str, inputs: Sequence[logical.Column]) -> tuple[list[Varia
     return variables, namespace
 
 
-def queries_of(routine: Routine, types: CallTypes, scope: int, *, is_stored: bool = False) -> list[sites.Query]:
+def queries_of(routine: Routine, types: CallTypes, *, is_stored: bool = False) -> list[sites.Query]:
     """Return the statements of a body. Each is passed the values of all input parameters."""
     inputs = [column for column, each in zip(types.parameters, routine.parameters, strict=True) if each.mode in "ibv"]
     variables, namespace = _namespace(routine.name, inputs)
@@ -58,7 +58,7 @@ def queries_of(routine: Routine, types: CallTypes, scope: int, *, is_stored: boo
     rows_max = 0 if types.result == oids.VOID else ALL if routine.returns_set else 1
     return [
         sites.Query(
-            sites.Layout(inputs, scope, is_stored=is_stored),
+            sites.Layout(inputs, sites.Validity(), is_stored=is_stored),
             Sql(statement, written_text(routine.body), namespace),
             rows_max if place == len(statements) else 0,
             variables,
@@ -70,7 +70,7 @@ def queries_of(routine: Routine, types: CallTypes, scope: int, *, is_stored: boo
 
 def validate(context: Context, routine: Routine, types: CallTypes) -> None:
     """Bind the statements of a new routine, and raise 42P13 if the last one does not return its result type."""
-    queries = queries_of(routine, types, 0)
+    queries = queries_of(routine, types)
     bound = None
     for query in queries:
         bound = None
@@ -178,15 +178,21 @@ def _meaning(context: Context, query: sites.Query, arguments: Sequence[Any]) -> 
     return found
 
 
+def _current_meaning(session: sites.Session, query: sites.Query, arguments: Sequence[Any]) -> object:
+    found = query.compiled.get((session.scope(), "meaning"))
+    if found is None:
+        return query.obtain(session, ("meaning",), lambda context: (_meaning(context, query, arguments), True))
+    return found
+
+
 class _SqlFunction:
     """The compiled body of an SQL function or procedure."""
 
-    def __init__(self, routine: Routine, types: CallTypes, scope: int, use: CallUse) -> None:
-        self._queries = queries_of(routine, types, scope, is_stored=routine.is_standard_body)
+    def __init__(self, routine: Routine, types: CallTypes, use: CallUse) -> None:
+        self._queries = queries_of(routine, types, is_stored=routine.is_standard_body)
         if use == "select list" and types.result != oids.VOID and self._queries:
             self._queries[-1].rows_max = ONE_BY_ONE
         self._later = self._queries[1:]
-        self._meanings: dict[sites.Query, set[object]] = {}
         self._name, self._returns_set, self._result = routine.name, routine.returns_set, types.result
         self._takes_any = types.result == oids.RECORD and types.fields is None
         is_record = types.result == oids.RECORD and routine.kind != "p"
@@ -200,7 +206,7 @@ class _SqlFunction:
                     raise SqlError("42804", "function return row and query-specified return row do not match")
             return value
 
-        layout = sites.Layout((), scope)
+        layout = sites.Layout((), sites.Validity())
         self._value = sites.Conversion(layout, lambda query, value: finish(query, [value]))
         self._row = sites.Conversion(layout, lambda query, row: finish(query, conversions.field_values(query, row)))
         self.expression: sites.Evaluation | None = None
@@ -212,10 +218,16 @@ class _SqlFunction:
 
     def run(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
         result = Result([], 0, None)
-        before = self._later and self._start(session, context, arguments)
+        meanings = self._start(session, arguments) if self._later else {}
+        before = meanings and session.own_changes()
         for query in self._queries:
-            if before and session.own_changes() != before:
-                self._require_same_meaning(session, query, arguments)
+            if (
+                query in meanings
+                and session.own_changes() != before
+                and _current_meaning(session, query, arguments) != meanings[query]
+            ):
+                what = "DDL or a setting such as search_path that affects a later statement of an SQL function"
+                raise unsupported(what, hint="Write the function in PL/pgSQL, or give it a SET clause.")
             result = query.run(session, arguments)
         if self._result == oids.VOID:
             return [] if self._returns_set else None
@@ -244,23 +256,13 @@ class _SqlFunction:
     def _fetched(self, rows: Iterator[Any]) -> Iterator[Any]:
         yield from rows  # This frame gives errors and notices their CONTEXT.
 
-    def _start(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> object:
-        """Bind the later statements before the first one runs, as PostgreSQL does, and return `own_changes`."""
-        if not self._meanings:
-            try:
-                self._meanings = {query: _meaning(context, query, arguments) for query in self._later}
-            except SqlError as error:
-                error.context = f'SQL function "{self._name}" during startup'
-                raise
-        return session.own_changes()
-
-    def _require_same_meaning(self, session: sites.Session, query: sites.Query, arguments: Sequence[Any]) -> None:
-        key = "checked", session.scope()
-        if key not in query.compiled:
-            if _meaning(session.context, query, arguments) != self._meanings[query]:
-                what = "DDL or a setting such as search_path that affects a later statement of an SQL function"
-                raise unsupported(what, hint="Write the function in PL/pgSQL, or give it a SET clause.")
-            query.keep(key, True)
+    def _start(self, session: sites.Session, arguments: Sequence[Any]) -> dict[sites.Query, object]:
+        """Bind the later statements before the first one runs, as PostgreSQL does, and return their meanings."""
+        try:
+            return {query: _current_meaning(session, query, arguments) for query in self._later}
+        except SqlError as error:
+            error.context = f'SQL function "{self._name}" during startup'
+            raise
 
     def evaluate(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
         assert self.expression is not None
@@ -273,9 +275,9 @@ class _SqlFunction:
 STATEMENT_METHODS.add(_SqlFunction.evaluate, _SqlFunction._fetched)
 
 
-def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int, use: CallUse) -> Body:
+def compile_body(context: Context, routine: Routine, types: CallTypes, use: CallUse) -> Body:
     """Compile an SQL function or procedure. Its statements are bound when they first run."""
-    function = _SqlFunction(routine, types, scope, use)
+    function = _SqlFunction(routine, types, use)
     if (expression := function.expression) is not None:
         try:
             query = expression.new_query(context, expression.binder_variables(None))

@@ -18,24 +18,26 @@ from frontend.sql.functions.other_types.arrays import array_append, array_cat
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
+from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.nonstandard_strings import require_standard
 from frontend.sql.parser.plpgsql import SQLSTATE, sqlstates_of
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, sites
-from frontend.sql.routines.results import ON_DEMAND, Result
+from frontend.sql.routines.results import ON_DEMAND, Nesting, Result
 from frontend.sql.routines.sites import Session, Values
 from frontend.sql.routines.stack import add_stack
 from frontend.types import oids
 from frontend.types.arrays import flatten
 from storage.catalog.objects import Routine
 from storage.encoding.records import Record
+from storage.optimizations import ENABLED
 
 ROUNDS_PER_TICK = 256
 """The number of rounds of a loop after which it checks for cancellation and the end of its time slice."""
 
 DYNAMIC_TEXTS_MAX = 16
 DYNAMIC_TEXT_KEPT_MAX = 2000
-"""The number and the length, in characters, of the texts whose plans one EXECUTE keeps."""
+"""The number and the length, in characters, of the texts whose sites one EXECUTE keeps."""
 
 
 # ── loops ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -245,11 +247,12 @@ def record_class_of(result: Result, is_returned: bool = False) -> type[Record]:
 
 
 class Dynamic:
-    """An EXECUTE, which keeps the plans of its latest texts."""
+    """An EXECUTE. Without USING, texts that differ only in their literals share a plan, as those of clients do."""
 
     def __init__(self, layout: sites.Layout, rows_max: int) -> None:
         self._layout = layout
         self._rows_max = rows_max
+        self._nesting = Nesting(layout.relation, layout.transition_tables, rows_max)
         self._queries: dict[tuple[str, tuple[int, ...]], list[sites.Query]] = {}
 
     def queries(self, session: Session, text: str | None, arguments: Sequence[Record]) -> list[sites.Query]:
@@ -285,6 +288,14 @@ class Dynamic:
 
     def run(self, session: Session, text: str | None, arguments: Sequence[Record]) -> Result:
         """Run the statements of a text, and return the result of the last."""
+        if text and not arguments and ENABLED.literal_lifting:
+            key, literals = fingerprint(text)
+            if literals:
+                require_standard(session.context, text)
+                if session.is_planned(key, self._nesting) or [
+                    each.is_planned for each in self.queries(session, text, ())
+                ] == [True]:
+                    return sites.LiftedQuery(text, key, self._nesting, self._rows_max).run(session, literals)
         result, values = Result([], 0, None), [argument[0] for argument in arguments]
         for query in self.queries(session, text, arguments):
             if isinstance(query.node, ast.Transaction):
@@ -387,7 +398,7 @@ def open_cursor(session: Session, name: str | None, scroll: bool | None, query: 
     if not isinstance(node, ast.Select) and not getattr(node, "returning", None):
         raise SqlError("42P11", f"cannot open {query.text.split()[0].upper()} query as cursor")
     name = session.unused_cursor_name() if name is None else name
-    declare = ast.DeclareCursor(name, node, scroll=scroll)  # type: ignore[arg-type]  # DECLARE plans any statement
+    declare = ast.DeclareCursor(name, node, scroll=scroll, source=query.text)  # type: ignore[arg-type]  # also DML
     try:
         session.command(declare, query.text, query.binder_variables(values), values)
     except SqlError as error:

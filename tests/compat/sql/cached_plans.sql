@@ -137,3 +137,26 @@ delete from typed where id in (1, 3, 4, 5, 6, 7, 8, 9) and s is null returning i
 reset search_path;
 set client_min_messages = warning;
 drop schema front, back cascade;
+-- Dynamic statements and cursors that differ only in their literals
+create function pg_temp.dynamic(q text) returns text language plpgsql as $$ declare r record; begin execute q into r; return r; end $$;
+select pg_temp.dynamic(format('select * from (values (1, 2), (2, 1)) v order by %s', n)) from generate_series(1, 2) n;
+select pg_temp.dynamic(format('select 1.55::numeric(3, %s), %L', n, n)) from generate_series(1, 2) n;
+select pg_temp.dynamic(format('select n + %s from (values (1)) v (n) group by n + 1', n)) from generate_series(1, 2) n;
+select pg_temp.dynamic(format('select %s; select -%s', n, n)) from generate_series(1, 2) n;
+select pg_temp.dynamic('select ''2024-01-31''::date');
+select pg_temp.dynamic('select ''2024-02-31''::date');
+select pg_temp.dynamic(format('select 1 / n, %s from generate_series(%s, 1) n', n, n)) from generate_series(1, 0, -1) n;
+create temp table logged (n int);
+create temp table added as select 100 as n;
+select pg_temp.dynamic('select sum(n) + 1, (array[5])[1] from added');
+create function pg_temp.log() returns trigger language plpgsql as $$ declare r record; begin execute 'select sum(n) + 1, (array[5])[1] from added' into r; raise exception '%', r; end $$;
+create trigger log after insert on logged referencing new table as added for each statement execute function pg_temp.log();
+insert into logged values (1);
+begin;
+declare one cursor for select n, '2024-01-01'::date from generate_series(1, 3) n;
+declare two cursor for select n, '2024-01-02'::date from generate_series(5, 6) n;
+fetch one;
+fetch all two;
+fetch all one;
+declare three cursor for select n, '2024-01-32'::date from generate_series(5, 6) n;
+rollback;

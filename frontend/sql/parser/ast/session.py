@@ -68,6 +68,7 @@ class DeclareCursor(Statement):
     scroll: bool | None = None
     insensitive: bool | None = None
     hold: bool = False
+    source: str = ""  # the text of `query`
 
 
 class Fetch(Statement):

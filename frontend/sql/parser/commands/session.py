@@ -66,6 +66,7 @@ def parse_declare(parser: Parser) -> ast.DeclareCursor:
     parser.expect("for")
     start = parser.index
     result.query = parser.whole_query(parser.query(), start)
+    result.source = parser.text[parser.starts[start] : parser.ends[parser.index - 1]]
     return result
 
 
