@@ -94,12 +94,13 @@ class RecordingCatalog(Catalog):
         self.objects = _Recording("objects", catalog.objects, dependencies)
 
     def __getattr__(self, name: str) -> Any:
+        if name in _MAPS:
+            setattr(self, name, recording := _Recording(name, getattr(self._catalog, name), self.dependencies))
+            return recording
         if name == "_catalog":
             raise AttributeError("a plan used the catalog that it was made with")
         found = getattr(self._catalog, name)
-        if name in _MAPS:
-            setattr(self, name, found := _Recording(name, found, self.dependencies))
-        elif name == "temporary_schema":
+        if name == "temporary_schema":
             self.dependencies.listed[name] = found
         else:
             self.dependencies.is_everything = True

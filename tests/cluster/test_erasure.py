@@ -213,6 +213,7 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
         before = value_of(node, "SELECT clock_timestamp()").isoformat()
         markers.run(node, "UPDATE t SET v = 'new'")
         assert markers.found_in(node.data).keys() == {"old", "later"}
+        (node.data / "recent_statements").write_text(markers["old"])  # as if an earlier process had saved it
 
         def waits_for(holder: str) -> bool:
             return any(holder in state for state in states(node).values())

@@ -21,7 +21,7 @@ from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
-from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, LIST_ITEMS_MIN, without_comments
+from frontend.sql.parser.fingerprint import LIST_ITEMS_MIN, without_comments
 from frontend.sql.parser.parameter_lists import find_lists
 from frontend.types.encodings import binary_recoder, recoder_for
 from frontend.types.registry import binary_decoder, text_decoder
@@ -179,7 +179,8 @@ class Statements:
             prepared = plan_prepared(self._planner, self._context, statement.values, types)
         elif statement.lists and (found := plan_lists(self._planner, self._context, statement.lists, types)):
             prepared = found[0], found[1].parameters
-            found[0].source = (statement.sql, types) if len(statement.sql) <= LIFTED_CHARACTERS_MAX else None
+            is_short = len(statement.sql) <= len(statement.lists.key) + PARSED_TEXT_MAX
+            found[0].source = (statement.sql, types) if is_short else None
             if len(statement.sql) <= PARSED_TEXT_MAX:
                 self._planner.prepared_lists.put((statement.sql, types, validity), found[1], text_bytes(statement.sql))
         if prepared is None:

@@ -6,7 +6,7 @@ that is not known to be independent of the catalog makes the result depend on th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Protocol, TypeVar, cast
 
 from frontend.access.privileges import Principal
@@ -42,11 +42,10 @@ class RecordingContext:
     def __init__(self, context: ScopedContext, catalog: RecordingCatalog) -> None:
         self._context, self.definitions = context, catalog
         plan_scope, principal, path = context.plan_scope, context.principal, context.search_path
-        self.principal = principal
-        self.search_path: Sequence[str] = path
         context.scope()  # A preempted session may have met DDL that changes its search path.
         if not catalog.records(principal.catalog) or context.reads_history or plan_scope != context.plan_scope:
             catalog.dependencies.is_everything = True
+            self.principal, self.search_path = principal, path
             return
         self.catalog = self.authority = catalog
         self.principal = Principal(catalog, principal.role, principal.session_role)

@@ -343,7 +343,7 @@ def _add_tokens(text: str, spans: list[tuple[int, int]], result: Tokens) -> None
         first = text[start]
         index += 1
         if first.isalpha() or first == "_" or first > "\x7f":
-            if text[end - 1] == "'" or (index < count and spans[index][0] == end and text[end] in "'\"&"):
+            if text[end - 1] == "'" or (text[end : end + 1] in "'\"&" and index < count and spans[index][0] == end):
                 taken = _prefixed(text, spans, index - 1, result)
                 if taken:
                     index = taken

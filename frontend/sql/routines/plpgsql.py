@@ -16,6 +16,7 @@ Python allows 20 nested loops and `try` statements, of which a block with handle
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -59,6 +60,7 @@ TRIGGER_VARIABLES = {
 """The variables of a trigger function, which are its arguments in this order, and their types."""
 
 _WRITES = (ast.Insert, ast.Update, ast.Delete, ast.Merge)
+_USES_SEQUENCE = re.compile(r"\b(?:next|curr|set)val\s*\(", re.IGNORECASE)
 _APPENDS = ("array_append", "array_cat")
 _CASTING_RESULT = "while casting return value to function's return type"
 _WRONG_RECORD = "returned record type does not match expected record type"
@@ -291,7 +293,10 @@ class _Compiler:
         return self.evaluated(sites.Evaluation(self.layout, sql, finish), is_test=is_test)
 
     def evaluated(self, site: sites.Evaluation, *, is_test: bool = False) -> str:
-        name, site.in_place = self.name(site), site.bind_in_place(self.context)
+        name = self.name(site)
+        # A restart of the sequence would discard the whole body instead of this site.
+        if not (site.sql and _USES_SEQUENCE.search(site.sql.text)):
+            site.in_place = site.bind_in_place(self.context)
         call = f"{name}.evaluate(session, {self.values(site.variables)})"
         if site.in_place is None:
             return call

@@ -141,7 +141,7 @@ drop schema front, back cascade;
 create function pg_temp.dynamic(q text) returns text language plpgsql as $$ declare r record; begin execute q into r; return r; end $$;
 select pg_temp.dynamic(format('select * from (values (1, 2), (2, 1)) v order by %s', n)) from generate_series(1, 2) n;
 select pg_temp.dynamic(format('select 1.55::numeric(3, %s), %L', n, n)) from generate_series(1, 2) n;
-select pg_temp.dynamic(format('select n + %s from (values (1)) v (n) group by n + 1', n)) from generate_series(1, 2) n;
+select pg_temp.dynamic(format('select column1 + %s from (values (1)) v group by column1 + 1', n)) from generate_series(1, 2) n;
 select pg_temp.dynamic(format('select %s; select -%s', n, n)) from generate_series(1, 2) n;
 select pg_temp.dynamic('select ''2024-01-31''::date');
 select pg_temp.dynamic('select ''2024-02-31''::date');

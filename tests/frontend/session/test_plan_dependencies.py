@@ -198,6 +198,19 @@ def test_new_statistics_discard_only_the_plans_of_their_table(
     assert compiled
 
 
+def test_a_restarted_sequence_discards_no_body(node: test_switches.TracedNode, compiled: list[str]) -> None:
+    node.connection.execute(
+        "create sequence s; create function drawn() returns bigint language plpgsql as "
+        "$$ begin perform nextval('s'); return currval('s'); end $$"
+    )
+    assert outcome(node.connection, "select drawn()") == b"1"
+    node.connection.execute("alter sequence s restart 5")
+    assert "def routine(" in "".join(compiled)
+    compiled.clear()
+    assert outcome(node.connection, "select drawn()") == b"5"
+    assert "def routine(" not in "".join(compiled)
+
+
 @pytest.mark.slow
 def test_no_plan_is_stale(node: test_switches.TracedNode, clerk: Connection) -> None:
     """This test comes last, because it leaves the schema changed."""

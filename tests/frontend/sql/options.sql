@@ -64,7 +64,7 @@ rollback;
 set session characteristics as transaction isolation level read committed;
 begin;
 declare c1 binary insensitive no scroll cursor with hold for select a from o1;
-declare c2 asensitive scroll cursor without hold for select a from o1;
+declare c2 asensitive scroll cursor without hold for select -a from o1;
 fetch backward 2 from c2;
 move forward all in c2;
 close all;

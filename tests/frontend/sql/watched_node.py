@@ -78,6 +78,10 @@ def main() -> None:
 
     def watched(text: str, *, lift: bool = False) -> list[Parsed]:
         found = parse(text, lift=lift)
+        if _last and any(
+            isinstance(each.statement, ast.DeclareCursor) and each.source.endswith(f" {text}") for each in _last[0][1]
+        ):
+            return found  # The plan cache parses a cursor's query again.
         if not _last or _last[0][0] != text:
             _report()
         _last[:] = [(text, found)]
