@@ -55,6 +55,7 @@ class Switches:
         prefix_scans: LIKE reads a key range. The pattern is a constant with a fixed prefix.
         converted_keys: an index answers a comparison with another date or time type, or with the prefix of a pattern
             that is known only at run time. The range includes all matches; the condition is tested again.
+            Likewise, the key in a ctid locates its row.
         compound_bounds: an index range or order continues after an IN list, and a range over the columns of a row
             comparison. Those columns have one direction; the comparison is tested again.
         implied_predicates: a partial index serves conditions that do not repeat its predicate. They imply it.
@@ -143,7 +144,8 @@ class Switches:
             recorded.
         row_cache: keep rows that an index or join reached. A write evicts the row, and the reader's snapshot is not
             older than the cached version. A stateless gateway keeps every row that it reads by key, and the empty key
-            range after ascending new keys, for as long as it knows all keys that have been written since.
+            range after ascending new keys or checksums of the keys around unordered ones, for as long as it knows all
+            keys that have been written since.
         range_cache: keep the first entries of short key ranges, with the same rule for every key in the range.
         index_pages: keep key ranges of an index in pages, with the same rule for every key in the page.
         row_pages: keep short ranges of a table's rows in pages. A write is applied to its page, and the reader's

@@ -118,6 +118,9 @@ class Store(Protocol):
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """Return the value of each key, or None. The keys belong to one table."""
 
+    def known_range(self, low: bytes, high: bytes, snapshot: int) -> Sequence[tuple[bytes, bytes]] | None:
+        """Return all pairs with low <= key < high if they are few and cached, and otherwise None."""
+
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Fetch up to a few thousand keys of any tables in one round trip, so that reading them next does not wait.
 
@@ -125,11 +128,12 @@ class Store(Protocol):
         """
 
     def prefetch_scans(
-        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False, takes_all: bool = False
     ) -> list[tuple[bytes, bytes]]:
         """Fetch the first few pairs of a few hundred (low, high) ranges in one round trip, and return them all.
 
         The next `scan` of each range begins with its pairs, without waiting. A local store returns nothing.
+        With `takes_all`, the scans will read their ranges to the end, so that more pairs are fetched.
         """
 
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:

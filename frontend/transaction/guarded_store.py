@@ -117,15 +117,18 @@ class GuardedStore:
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         return self.inner.get_each(keys, self._covering_keys(keys, snapshot))
 
+    def known_range(self, low: bytes, high: bytes, snapshot: int) -> Sequence[tuple[bytes, bytes]] | None:
+        return None  # `scan` applies the guard.
+
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         self.inner.prefetch(keys, self._advanced(snapshot))
 
     def prefetch_scans(
-        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False, takes_all: bool = False
     ) -> list[tuple[bytes, bytes]]:
         for low, high in ranges if self.may_wait and self.is_remote else ():
             self.covering(low, high, snapshot)
-        return self.inner.prefetch_scans(ranges, self._advanced(snapshot), reverse=reverse)
+        return self.inner.prefetch_scans(ranges, self._advanced(snapshot), reverse=reverse, takes_all=takes_all)
 
     def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
         is_lost = self.last is not None and not self.last.is_exact

@@ -214,6 +214,30 @@ class MeteredScan:
         self._prepaid = prepaid
 
 
+class KnownRange:
+    """A faster `MeteredScan` for a few cached pairs, which its caller takes in one batch."""
+
+    __slots__ = ("_meter", "done", "pairs")
+
+    def __init__(self, pairs: Sequence[Pair], meter: Meter) -> None:
+        self.pairs, self._meter, self.done = pairs, meter, not pairs
+        size = 0
+        for key, value in pairs:
+            size += len(key) + len(value)
+        meter.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
+
+    def fetch(self, limit: int) -> Sequence[Pair]:
+        """Return all pairs."""
+        self.done = True
+        return self.pairs
+
+    def fetch_indexed(self, limit: int, rows_at: bytes, look_up: LookUp, ahead: int) -> Iterable[Found]:
+        """Return (key, value or None) of the rows of all index entries."""
+        self.done = True
+        keys = [rows_at + suffix for _, suffix in self.pairs]
+        return zip(keys, map(self._meter.count_lookup, keys, look_up(keys, ahead)), strict=True)
+
+
 class MeteredMatches:
     """A scan that storage nodes filter. It counts the rows that they reject, as if the plan had read them.
 

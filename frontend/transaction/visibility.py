@@ -26,7 +26,7 @@ from itertools import chain, islice
 from typing import Any, Protocol
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
-from frontend.transaction.meter import Meter, MeteredColumns, MeteredMatches, MeteredScan
+from frontend.transaction.meter import KnownRange, Meter, MeteredColumns, MeteredMatches, MeteredScan
 from frontend.transaction.read_set import ReadSet
 from frontend.transaction.write_buffer import WriteBuffer
 from storage.cache.column_pages import RowScan
@@ -98,6 +98,13 @@ class Reader:
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> MeteredScan:
         """Scan the visible (key, value) pairs with low <= key < high. The scan does not see later writes."""
         return MeteredScan(self.peek_range(low, high, reverse=reverse), self.meter)
+
+    def scan_joined(self, low: bytes, high: bytes) -> MeteredScan | KnownRange:
+        """Scan the same pairs as `scan`, for a caller that reads many short ranges to their ends. Hot path."""
+        pairs = self.store.known_range(low, high, self.snapshot)
+        if pairs is None or self.serializable or self.may_have_written(low, high):
+            return MeteredScan(self.peek_range(low, high), self.meter)
+        return KnownRange(pairs, self.meter)
 
     def get_joined(self, key: bytes) -> bytes | None:
         """Return the row under `key`, or None, and cache it. Use this for rows that others reference, as in a join."""

@@ -31,7 +31,7 @@ from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly, guard
 from frontend.types import oids
 from frontend.types.arrays import array_key
 from frontend.types.character_types import NAMED, CharacterType, character_type, icu, is_c, is_c_utf8
-from frontend.types.json_types import jsonb_key
+from frontend.types.json_types import COMPARED_LENGTH_MAX, compare_jsonb, jsonb_key
 from frontend.types.records import field_types
 from frontend.types.registry import element_type, hash_key, sort_key
 from storage.catalog.objects import C_LOCALE, Locale
@@ -179,7 +179,18 @@ class Collator:
             one, other = key(left), key(right)
             return int(one > other) - int(one < other)
 
+        if form_of(type_oid) == oids.JSONB:
+            return lambda left, right: (
+                compare_jsonb(left, right, self.key)
+                if len(left) + len(right) <= COMPARED_LENGTH_MAX
+                else by_key(left, right)
+            )
         return by_key
+
+    @cached_property
+    def _repeated_key(self) -> Callable[[str], bytes]:
+        """Return `key` with a cache, for the member names and short strings that recur in documents."""
+        return _ShortKeys(self.key).__getitem__
 
     def order_key(self, type_oid: int) -> Key:
         """Return the sort key function of a type. For strings and their arrays, its results are bytes."""
@@ -192,7 +203,7 @@ class Collator:
                 key = partial(_lowered, key, self.character_type("").lower)
             return key if form == string else guarded_conversion(array_encoder(key))
         if form == oids.JSONB:
-            return guarded_conversion(partial(jsonb_key, string_key=self.key))
+            return guarded_conversion(partial(jsonb_key, string_key=self._repeated_key))
         if form in (oids.RECORD, oids.RECORDARRAY) or form >= oids.FIRST_USER_OID:
             # The OID of a table's row type does not tell it from its array type.
             rows = array_key(self._row_key)
@@ -357,3 +368,21 @@ def _without_padding(key: Key, text: str) -> Any:
 
 def _lowered(key: Key, lower: Key, text: str) -> Any:
     return key(lower(text))
+
+
+class _ShortKeys(dict[str, bytes]):
+    """A cache of the collation keys of short strings, which is emptied when it is full."""
+
+    LENGTH_MAX = 30
+    ENTRIES_MAX = 512
+
+    def __init__(self, key: Callable[[str], bytes]) -> None:
+        self._key = key
+
+    def __missing__(self, text: str) -> bytes:
+        found = self._key(text)
+        if len(text) <= self.LENGTH_MAX:
+            if len(self) >= self.ENTRIES_MAX:
+                self.clear()
+            self[text] = found
+        return found

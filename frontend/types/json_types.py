@@ -298,6 +298,10 @@ class _Checker:
 _NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
 _RANKS = {type(None): _NULL, str: _STRING, int: _NUMBER, Decimal: _NUMBER, bool: _BOOLEAN, list: _ARRAY, dict: _OBJECT}
 _decode = msgspec.json.Decoder(float_hook=Decimal).decode
+_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+COMPARED_LENGTH_MAX = 16_384
+"""About the length up to which `compare_jsonb` needs no guard against large values."""
 
 
 def jsonb_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, ...]:
@@ -316,14 +320,16 @@ def jsonb_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, .
     return tuple(key)
 
 
-def compare_jsonb(left: str, right: str) -> int:
-    """Return -1, 0 or 1 by the order of `jsonb_key`, without looking at the values after the first difference."""
+def compare_jsonb(left: str, right: str, string_key: Callable[[str], Any] = str) -> int:
+    """Return -1, 0 or 1 by the order of `jsonb_key`. Of two objects, only the members that differ first are parsed."""
     if "[]" in (left, right):
         return (right == "[]") - (left == "[]")
-    return _compare(_decoded(left), _decoded(right))
+    if left[0] == right[0] == "{":
+        return _compare(_members(left), _members(right), string_key)
+    return _compare(_decoded(left), _decoded(right), string_key)
 
 
-def _decoded(text: str) -> Any:
+def _decoded(text: str | bytes) -> Any:
     """Parse jsonb text into Python's types, with int or Decimal for numbers. Keys stay in their canonical order."""
     try:
         return _decode(text)
@@ -337,8 +343,11 @@ def _extend_key(key: list[Any], value: Any, string_key: Callable[[str], Any]) ->
     if rank == _OBJECT:
         key += rank, len(value)
         for name, item in value.items():
-            key.append(string_key(name))
-            _extend_key(key, item, string_key)
+            if (rank := _RANKS[type(item)]) < _ARRAY:
+                key += string_key(name), rank, string_key(item) if rank == _STRING else item
+            else:
+                key.append(string_key(name))
+                _extend_key(key, item, string_key)
     elif rank == _ARRAY:
         key += rank, len(value)
         for item in value:
@@ -347,18 +356,24 @@ def _extend_key(key: list[Any], value: Any, string_key: Callable[[str], Any]) ->
         key += rank, string_key(value) if rank == _STRING else value
 
 
-def _compare(left: Any, right: Any) -> int:
+def _compare(left: Any, right: Any, string_key: Callable[[str], Any]) -> int:
+    if type(left) is msgspec.Raw:
+        if left == right:
+            return 0
+        left, right = _decoded(bytes(left)), _decoded(bytes(right))
     rank, other = _RANKS[type(left)], _RANKS[type(right)]
     if rank != other:
         return -1 if rank < other else 1
     if rank < _ARRAY:
+        if rank == _STRING and left != right:
+            left, right = string_key(left), string_key(right)
         return 0 if left == right else -1 if left < right else 1
     if len(left) != len(right):
         return -1 if len(left) < len(right) else 1
     for one, two in zip(left, right, strict=True):
-        if rank == _OBJECT and one != two:
-            return -1 if one < two else 1
-        if order := _compare(left[one], right[two]) if rank == _OBJECT else _compare(one, two):
+        if rank == _OBJECT and one != two and (order := _compare(one, two, string_key)):
+            return order
+        if order := _compare(left[one], right[two], string_key) if rank == _OBJECT else _compare(one, two, string_key):
             return order
     return 0
 

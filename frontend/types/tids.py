@@ -4,7 +4,9 @@ Rows are not stored in pages. A row's tid consists of its key and a checksum of 
 nodes, before and after COMMIT, and changes with the row. All other tids are *page positions*.
 
     short   24 bits of an integer key, 20 of checksum     fits PostgreSQL's 48 bits, where no real table has rows
-    long    88 bits of key or key hash, 39 of checksum    exceeds them: only Boreal's text format can represent it
+    long    88 bits of key, 39 of checksum                exceeds them: only Boreal's text format can represent it
+
+A key of more than 88 bits is represented by its first 32, which narrow the search for the row, and 56 bits of its hash.
 
 Clients divide a table into ranges of page positions, up to `relpages` or without an upper bound. Compared with a page
 position, every row therefore lies in page 0, so that exactly one of those ranges has it.
@@ -24,12 +26,13 @@ from frontend.types.interface import invalid_syntax
 Tid = tuple[int, int]
 
 SHORT_KEYS = range(1 << 24)
+LONG_KEY_BYTES = 11
 _FIRST_POSITION, _LAST_POSITION = (0, 1), (0, 291)  # PostgreSQL's MaxHeapTuplesPerPage
 
 # DuckDB reads both parts as signed numbers. Clients use 10**9 and 2**31 - 1 as bounds beyond any table.
 _SHORT_BLOCKS = range(0x3C000000, 0x7C000000)
 _SHORT_OFFSETS = range(1 << 14, 1 << 15)
-_LONG_KEY_BYTES = 11
+_KEPT_KEY_BYTES = 4
 _BLOCK_BITS = 112
 
 _TID = re.compile(r"[^()]*\(\s*(\d+),\s*(\d+)\)", re.ASCII)  # PostgreSQL ignores the text around the parentheses.
@@ -44,10 +47,25 @@ def short_tid(key: int, contents: bytes) -> Tid:
 
 def long_tid(key: bytes, contents: bytes) -> Tid:
     """Return the tid of a row with any encoded key. Short keys, such as row ids, keep their order."""
-    if len(key) > _LONG_KEY_BYTES:
-        key = blake2b(key, digest_size=_LONG_KEY_BYTES).digest()
-    bits = int.from_bytes(key.ljust(_LONG_KEY_BYTES, b"\0") + blake2b(contents, digest_size=5).digest())
+    if len(key) > LONG_KEY_BYTES:
+        key = key[:_KEPT_KEY_BYTES] + blake2b(key, digest_size=LONG_KEY_BYTES - _KEPT_KEY_BYTES).digest()
+    bits = int.from_bytes(key.ljust(LONG_KEY_BYTES, b"\0") + blake2b(contents, digest_size=5).digest())
     return divmod(1 << 127 | bits >> 1, 1 << 16)
+
+
+def short_key(value: Tid) -> int | None:
+    """Return the key from which `short_tid` has made a row's tid, or None if the tid is long."""
+    return (value[0] - _SHORT_BLOCKS.start) >> 6 if value[0] in _SHORT_BLOCKS else None
+
+
+def key_start(value: Tid, key_bytes: int) -> bytes:
+    """Return a prefix of the key from which `long_tid` has made a tid.
+
+    Args:
+        key_bytes: The length of the key if it is known and at most `LONG_KEY_BYTES`, and otherwise 0.
+    """
+    padded = (value[0] >> 23).to_bytes(LONG_KEY_BYTES + 1)[1:]
+    return padded[:key_bytes] or padded[:_KEPT_KEY_BYTES].rstrip(b"\0")
 
 
 def is_of_row(value: Tid) -> bool:

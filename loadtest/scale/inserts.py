@@ -1,12 +1,14 @@
 """A load of single-row INSERTs from one client: at a full node, and through each of two gateways.
 
-The first gateway is the region's lock manager. The rows have ascending keys and a foreign key, like those of a dump.
+The first gateway is the region's lock manager. The rows have ascending keys, a foreign key, and a unique column whose
+values are in no order.
 """
 
 from __future__ import annotations
 
 import time
 from contextlib import nullcontext
+from hashlib import sha256
 
 import psycopg
 
@@ -17,7 +19,7 @@ _SCHEMA = """
 DROP TABLE IF EXISTS item, kind;
 CREATE TABLE kind (id int PRIMARY KEY);
 INSERT INTO kind SELECT generate_series(0, 99);
-CREATE TABLE item (id int PRIMARY KEY, kind int NOT NULL REFERENCES kind, name text NOT NULL)
+CREATE TABLE item (id int PRIMARY KEY, kind int NOT NULL REFERENCES kind, name text NOT NULL UNIQUE)
 """
 
 
@@ -54,7 +56,8 @@ def _measure(nodes: Cluster, name: str, rows: int, *, is_one_transaction: bool) 
         before, began = sum(cpu_time_seconds(node.pid) for node in nodes.values()), time.monotonic()
         with connection.transaction() if is_one_transaction else nullcontext():
             for number in range(rows):
-                connection.execute(f"INSERT INTO item VALUES ({number}, {number % 100}, 'item {number}')".encode())
+                code = sha256(str(number).encode()).hexdigest()[:20]
+                connection.execute(f"INSERT INTO item VALUES ({number}, {number % 100}, '{code}')".encode())
         measured = time.monotonic() - began, sum(cpu_time_seconds(node.pid) for node in nodes.values()) - before
         totals = connection.execute("SELECT count(*), sum(id) FROM item").fetchone()
         return measured if totals == (rows, rows * (rows - 1) // 2) else None

@@ -138,16 +138,20 @@ class TemporaryStore:
             return self._shared.get_each(keys, snapshot)
         return [self.get(key, snapshot) for key in keys]
 
+    def known_range(self, low: bytes, high: bytes, snapshot: int) -> Sequence[tuple[bytes, bytes]] | None:
+        """Return the cached pairs of a short range of a shared table, or None."""
+        return self._shared.known_range(low, high, snapshot) if low < TEMPORARY_KEYS else None
+
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Fetch those of the keys that belong to permanent tables, so that reading them next does not wait."""
         self._shared.prefetch([key for key in keys if key < TEMPORARY_KEYS], snapshot)
 
     def prefetch_scans(
-        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False, takes_all: bool = False
     ) -> list[tuple[bytes, bytes]]:
         """Fetch and return the first few pairs of those ranges that belong to permanent tables."""
         shared = [each for each in ranges if each[0] < TEMPORARY_KEYS]
-        return self._shared.prefetch_scans(shared, snapshot, reverse=reverse)
+        return self._shared.prefetch_scans(shared, snapshot, reverse=reverse, takes_all=takes_all)
 
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
         """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None.

@@ -315,11 +315,12 @@ class MergedScan:
         lower, upper: Must return their keys in the same order.
     """
 
-    __slots__ = ("_buffers", "_reverse", "_scans", "done")
+    __slots__ = ("_buffers", "_limit_min", "_reverse", "_scans", "done")
 
     def __init__(self, lower: store.Scan, upper: store.Scan, *, reverse: bool) -> None:
         self._scans = (lower, upper)
         self._buffers: list[list[tuple[bytes, bytes]]] = [[], []]  # fetched from each scan but not yet returned
+        self._limit_min = 0  # grows within a run of deleted rows, which a LIMIT 1 would pass in tiny batches
         self._reverse = reverse
         self.done = False
 
@@ -332,7 +333,7 @@ class MergedScan:
         ends = []
         for number, scan in enumerate(self._scans):
             if not buffers[number] and not scan.done:
-                buffers[number] = scan.fetch(limit)
+                buffers[number] = scan.fetch(max(limit, self._limit_min))
             if not scan.done:
                 if not buffers[number]:
                     return []  # the next key of this scan is not known yet
@@ -347,6 +348,7 @@ class MergedScan:
         if upper:
             merged = sorted(dict(lower + upper).items(), key=_KEY, reverse=reverse) if lower else upper
             lower = [*filter(_VALUE, merged)]
+            self._limit_min = 0 if lower else min(16 * len(upper), 256)
         if len(lower) > limit:
             lower, rest[0] = lower[:limit], lower[limit:] + rest[0]
         self._buffers = rest

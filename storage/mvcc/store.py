@@ -243,11 +243,18 @@ class VersionedStore:
                 cache.keep_row(table_cache, key, value)
         return [value or found[key] for key, value in zip(keys, known, strict=True)]
 
+    def known_range(self, low: bytes, high: bytes, snapshot: int) -> Sequence[tuple[bytes, bytes]] | None:
+        """Return all pairs with low <= key < high if the range cache has them, and otherwise None."""
+        known = self.cache.find_range(low, reverse=False)
+        if known is None or known.after is not None or known.high != high or known.since > snapshot:
+            return None
+        return None if self.layers or snapshot < self.archived_us else known.pairs
+
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Do nothing, because no read of this store waits."""
 
     def prefetch_scans(
-        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False, takes_all: bool = False
     ) -> list[tuple[bytes, bytes]]:
         """Return no pairs, because no scan of this store waits."""
         return []

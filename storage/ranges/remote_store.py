@@ -9,7 +9,7 @@ of the keys that it writes. A large event does not list its keys, so no entry st
 
 **Empty ranges.** Ascending keys, such as those of a sequence, would each cost a request only to learn that they are
 new. After a few such keys, the store asks in the background for the next key that exists. The keys before that one
-are absent until the feed writes them.
+are absent until the feed writes them. For keys in no order, see `storage.ranges.key_filters`.
 
 Hot path: `RemoteStore.get`.
 """
@@ -35,6 +35,7 @@ from storage.encoding import keys as encoding
 from storage.encoding.large_values import MARK
 from storage.optimizations import ENABLED
 from storage.pushdown import ENCODED_BYTES_MAX, Pushdown
+from storage.ranges.key_filters import KeyFilters
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.ranges.read_requests import (
     COUNT,
@@ -73,6 +74,9 @@ PREFETCH_REPEATS_MAX = 8
 """How often a prefetch asks again after a full reply. Long rows would otherwise cost memory without any limit."""
 
 PREFETCHED_ROWS = 16
+WHOLE_RANGES_ROWS = 12_288
+"""The rows that one prefetch divides among ranges that will be read to their ends."""
+
 PREFETCHED_BYTES_MAX = 8 << 20
 """The memory for the first replies of scans that have been prefetched. The oldest are dropped."""
 
@@ -134,6 +138,7 @@ class RemoteStore(SystemStore):
         self._written = RecentVersions(commit_ts)
         self._rows: OrderedDict[bytes, tuple[int, bool, bytes | None]] = OrderedDict()  # (snapshot, is current, value)
         self._absent: dict[bytes, _Absent] = {}  # by key prefix
+        self._filters = KeyFilters(self._written)
         self._large_event_ts = 0
         self._room_bytes = max(cache_bytes, CACHE_BYTES_MIN)
         self._begun: OrderedDict[_ScanKey, Request] = OrderedDict()
@@ -184,7 +189,7 @@ class RemoteStore(SystemStore):
         absent = None if version else self._absent.get(key[: encoding.PREFIX_LENGTH])
         if absent and absent.low <= key < absent.high and written.known_since <= absent.snapshot <= snapshot:
             return None
-        if key >= END_KEY:
+        if key >= END_KEY or (absent and self._filters.excludes(key, snapshot)):
             return None
         self.misses_count += 1
         return _UNKNOWN  # type: ignore[no-any-return]
@@ -248,8 +253,10 @@ class RemoteStore(SystemStore):
                 del self._absent[next(iter(self._absent))]
             absent = self._absent[prefix] = _Absent()
         absent.last, absent.count = key, absent.count + 1 if key > absent.last else 1
+        asked = cast(GetRequest, request.body)
+        self._filters.note_miss(self.router, key, asked.snapshot, request.turn)
         if absent.count >= ASCENDING_KEYS:
-            absent.count, asked = 0, cast(GetRequest, request.body)
+            absent.count = 0
             body = ScanRequest(asked.snapshot, key, encoding.successor(prefix), 1, bytes_max=VALUE_BYTES_MAX)
             scan = Request(SCAN, body, key, request.turn)
             scan.callbacks.append(partial(_keep_empty_range, absent, scan))
@@ -363,19 +370,23 @@ class RemoteStore(SystemStore):
         return RemoteScan(replies)
 
     def prefetch_scans(
-        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False, takes_all: bool = False
     ) -> list[Pair]:
-        """Read the first `PREFETCHED_ROWS` pairs of each range, unless they are long, for scans at that snapshot."""
+        """Read the first pairs of each range, unless they are long, for scans at that snapshot."""
         if not ENABLED.batched_reads:
             return []
         waiting.require_waiting()
         snapshot, begun = min(snapshot, self._frontier_ts), self._begun
         self._turn += 1
         requests: dict[_ScanKey, Request] = {}
+        rows, bytes_max = PREFETCHED_ROWS, VALUE_BYTES_MAX
+        if takes_all and ranges:
+            rows = max(rows, min(WHOLE_RANGES_ROWS // len(ranges), KEYS_PER_REQUEST))
+            bytes_max = max(bytes_max, PREFETCHED_BYTES_MAX // 2 // len(ranges))
         for low, high in ranges:
             if FIRST_KEY <= low < high <= END_KEY:
                 key = low, high, snapshot, reverse
-                body = ScanRequest(snapshot, low, high, PREFETCHED_ROWS, reverse, bytes_max=VALUE_BYTES_MAX)
+                body = ScanRequest(snapshot, low, high, rows, reverse, bytes_max=bytes_max)
                 request = Request(SCAN, body, high if reverse else low, self._turn, is_below=reverse)
                 requests[key] = begun.get(key) or self.router.send(request)
         waiting.wait_for_all(requests.values())

@@ -340,6 +340,38 @@ def test_copy_shares_round_trips(
     assert 0 < waits(cluster) - before < 50
 
 
+def test_a_chain_of_joins_shares_round_trips(cluster: ScaleOut, connect: Callable[[], Connection]) -> None:
+    a = connect()
+    a.execute("CREATE TABLE t1 (a int PRIMARY KEY, b int)")
+    a.execute("CREATE TABLE t2 (a int, b int, PRIMARY KEY (a, b))")
+    a.execute("INSERT INTO t1 SELECT a, a % 10 FROM generate_series(1, 50) a")
+    a.execute("INSERT INTO t2 SELECT a, b FROM generate_series(1, 300) a, generate_series(1, 20) b")
+    for tables, expected in (
+        ("t1 x, t1 y, t2 m, t2 n WHERE m.a = x.a AND n.a = m.b AND m.b = y.b + x.b", (50 * 50 - 5 * 5) * 20),
+        ("generate_series(1, 200) i, LATERAL (SELECT sum(b) FROM t2 WHERE a = i) s WHERE sum = 210", 200),
+        ("generate_series(1, 200) i, LATERAL (SELECT sum(b) FROM t2 WHERE a = i / i) s WHERE sum = 210", 200),
+    ):
+        before = waits(cluster)
+        assert value(a, f"SELECT count(*) FROM {tables}") == expected
+        assert waits(cluster) - before < 100
+
+
+def test_inserts_of_unordered_values_rarely_wait(cluster: ScaleOut, connect: Callable[[], Connection]) -> None:
+    a = connect()
+    a.execute("CREATE TABLE coded (id serial PRIMARY KEY, up int REFERENCES coded, code text UNIQUE)")
+    a.execute("INSERT INTO coded (code) SELECT md5(i::text) FROM generate_series(1, 600) i")
+    insert, before = "INSERT INTO coded (up, code) VALUES (%s, md5(%s::text))", waits(cluster)
+    with a.transaction():
+        for number in range(601, 901):
+            a.execute(insert, (1, number))
+        assert waits(cluster) - before < 150
+        connect().execute(insert, (1, 1000))
+        for values, sqlstate in (((1, 7), "23505"), ((1, 700), "23505"), ((1, 1000), "23505"), ((0, 0), "23503")):
+            with pytest.raises(psycopg.IntegrityError) as raised, a.transaction():
+                a.execute(insert, values)
+            assert raised.value.sqlstate == sqlstate
+
+
 def test_validation_and_index_builds_share_round_trips(cluster: ScaleOut, connect: Callable[[], Connection]) -> None:
     a, before = connect(), waits(cluster)
     a.execute("CREATE TABLE validated AS SELECT generate_series(18002, 20000, 2) AS parent")

@@ -16,6 +16,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from frontend.transaction import dpu
 from tests.oracle import needs_icu, oracle_with_extensions
 from tests.server import Server
 
@@ -118,6 +119,25 @@ def test_idioms(session: Connection, kind: str) -> None:
         ("DELETE FROM t WHERE ctid = ANY (ARRAY(SELECT ctid FROM t ORDER BY n LIMIT 8))", 8),
     ):
         assert session.execute(statement).rowcount == count, statement
+
+
+@pytest.mark.parametrize("kind", KEYS)
+def test_lookups_find_each_row_once_without_a_scan(session: Connection, kind: str) -> None:
+    fill(session, kind, 300)
+    ctids = dict(session.execute("SELECT n, ctid::text FROM t").fetchall())
+    forged = ["(2080374783,16384)", f"({2**111},1)", f"({2**112 - 1},1)", None]
+    found = session.execute("SELECT n FROM t WHERE ctid = ANY (%s::tid[])", [[*ctids.values()] * 2 + forged])
+    assert sorted(n for (n,) in found) == sorted(ctids)
+    first, second = ctids[1], ctids[256]
+    for condition in (f"ctid IN ('{first}', '{second}')", f"ctid = '{first}' OR '{second}' = ctid"):
+        assert one(session, f"SELECT count(*) FROM t WHERE {condition}") == 2
+        assert one(session, f"SELECT n FROM t WHERE {condition} ORDER BY k, n LIMIT 1") in (1, 256)
+
+    def read_dpus(condition: str) -> float:
+        plan = one(session, f"EXPLAIN (ANALYZE, VERBOSE, FORMAT JSON) SELECT n FROM t WHERE {condition}")
+        return float(plan[0][dpu.ESTIMATE_KEY]["Read"])
+
+    assert read_dpus(f"ctid = '{first}'") * 20 < read_dpus(f"ctid::text = '{first}'")
 
 
 @pytest.mark.parametrize(

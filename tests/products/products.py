@@ -35,6 +35,8 @@ class Product:
         on_path: The product's executable, if neither pip nor npm provides it and it must already be installed.
             `packages` then lists only the dependencies of the test program.
         needs_http: The program uses SQL over HTTP, which PostgreSQL does not have.
+        python: The version of Python that the product needs, which uv finds or downloads. By default that of the tests.
+        released_before: A date that limits all packages, if the product fails with later versions of its dependencies.
     """
 
     name: str
@@ -43,6 +45,8 @@ class Product:
     compiled: tuple[str, ...] = ()
     on_path: str = ""
     needs_http: bool = False
+    python: str = ""
+    released_before: str = ""
 
     @property
     def is_python(self) -> bool:
@@ -69,6 +73,13 @@ PRODUCTS = (
     # Liquibase's own npm package contains its jars. The program also needs Java.
     Product("liquibase", "liquibase_changes.mjs", ("liquibase@4.28.1", "pg")),
     Product("synapse", "synapse_rooms.py", ("matrix-synapse", "psycopg2-binary")),
+    Product(
+        "homeassistant",
+        "homeassistant_recorder.py",
+        ("homeassistant", "sqlalchemy==2.0.36", "fnv-hash-fast", "psutil-home-assistant", "psycopg2-binary"),
+        python="3.12",
+        released_before="2025-02-01",
+    ),
     Product("mlflow", "mlflow_tracking.py", ("mlflow", "psycopg2-binary")),
     Product("pgboss", "pgboss_jobs.mjs", ("pg-boss",)),
     Product("procrastinate", "procrastinate_jobs.py", ("procrastinate", "psycopg[binary]")),
@@ -120,10 +131,11 @@ def environment(product: Product) -> Path:
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
     if product.is_python:
-        _run([sys.executable, "-m", "venv", directory])
         # Use uv, because pip takes an hour to resolve the dependencies of the largest product.
-        _run([directory / "bin" / "pip", "install", "-q", "uv"])
-        _run([directory / "bin" / "uv", "pip", "install", "-q", "--python", directory, *product.packages])
+        uv = sys.executable, "-m", "uv", "-q"
+        _run([*uv, "venv", "--seed", "--python", product.python or sys.executable, directory])
+        limit = ["--exclude-newer", product.released_before] if product.released_before else []
+        _run([*uv, "pip", "install", "--python", directory, *limit, *product.packages])
     else:
         (directory / "package.json").write_text('{"private": true, "type": "module"}')
         # Skip install scripts, which download binaries from outside the registry.

@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
+from operator import is_
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from msgspec import Struct
@@ -50,7 +51,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Constraint, Index, Locale, Table
 from storage.catalog.partitions import ancestors, column_numbers, leaves, references_to, row_converter, subtree
 from storage.catalog.type_oids import is_user_type
-from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
+from storage.encoding.keys import KeyColumn, prefix, successor
 from storage.encoding.rows import table_decoder
 
 if TYPE_CHECKING:
@@ -385,11 +386,11 @@ def prefetch_checks(
                 parents.append(parent_finder(catalog, parent, constraint).key(wanted))
         elif (child := _owner(catalog, table, constraint)) is not None:
             way = _child_access_path(catalog, child, constraint)
-            if way is not None and (start := _children_prefix(table, child, constraint, way, values)) is not None:
+            if way is not None and (start := way.start(values)) is not None:
                 children_at.append(start)
     prefetch_keys(transaction, parents)
     prefetch_ranges(transaction, [(start, successor(start)) for start in entries_at])
-    prefetch_ranges(transaction, [(start, successor(start)) for start in children_at], with_rows=True)
+    prefetch_ranges(transaction, [(start, successor(start)) for start in children_at], with_rows=True, takes_all=True)
 
 
 def _require_may_suspend(
@@ -750,6 +751,9 @@ class PartitionedFinder:
         return [self.find(transaction, values) for values in wanted]
 
 
+EMPTY_SCANS_PER_YIELD = 16
+"""A yield costs as much as the search for the children of a parent that has none."""
+
 CACHED_MAX = 1000
 
 _finders: dict[int | tuple[int, int], ParentFinder] = {}
@@ -869,7 +873,7 @@ def children(
                 yield item if item is None or convert is None else (item[0], convert(item[1]))
         return
     parent = catalog.table(constraint.foreign_table)
-    decode = table_decoder(child.columns)
+    decode = _decoder(child)
     rows_at = prefix(child.storage, 0)
     way = _child_access_path(catalog, child, constraint)
     if way is None:
@@ -886,7 +890,7 @@ def children(
                     yield key, row
             yield None
         return
-    start = _children_prefix(parent, child, constraint, way, values)
+    start = way.start(values)
     if start is None:
         return
     scan = transaction.scan(start, successor(start))
@@ -895,6 +899,7 @@ def children(
         if way.through is not None and transaction.store.is_remote:
             pairs = [*pairs]
             prefetch_keys(transaction, [rows_at + suffix for _, suffix in pairs])
+        key = b""
         for key, data in pairs:
             if way.through is None:
                 yield key, decode(data)
@@ -902,36 +907,59 @@ def children(
             row_data = transaction.get(rows_at + data)
             if row_data is not None:
                 yield rows_at + data, decode(row_data)
-        yield None
+        way.scans_count += 1
+        if key or not scan.done or not way.scans_count % EMPTY_SCANS_PER_YIELD:
+            yield None
 
 
-class _ChildPath(NamedTuple):
-    """An index, or None for the rows' own key, and its leading columns, which are those of a foreign key."""
+class _ChildPath:
+    """An index, or None for the rows' own key, whose leading columns `numbers` are those of a foreign key."""
 
-    through: Index | None
-    numbers: list[int]
-    columns: list[KeyColumn]
+    def __init__(
+        self,
+        parent: Table,
+        child: Table,
+        constraint: Constraint,
+        through: Index | None,
+        numbers: list[int],
+        columns: list[KeyColumn],
+    ) -> None:
+        self.through = through
+        self.scans_count = 0
+        self._make_key = key_ranges.key_maker(prefix(child.storage, through.index_id if through else 0), columns)
+        parent_types = key_types.types_of(parent, constraint.foreign_columns)
+        child_types = key_types.types_of(child, constraint.columns)
+        places = map(constraint.columns.index, numbers)
+        self._parts = [(place, parent_types[place], child_types[place]) for place in places]
+
+    def start(self, values: tuple[Any, ...]) -> bytes | None:
+        """Return the common prefix of the keys that reference the parent key `values`, or None if none can."""
+        wanted = []
+        for place, parent_type, child_type in self._parts:
+            value = key_types.in_child_type(parent_type, child_type, values[place])
+            limits = key_ranges.INTEGER_RANGES.get(child_type)
+            if value is None or (limits is not None and not limits[0] <= value <= limits[1]):
+                return None
+            wanted.append(value)
+        return self._make_key(*wanted)
 
 
-def _children_prefix(
-    parent: Table, child: Table, constraint: Constraint, way: _ChildPath, values: tuple[Any, ...]
-) -> bytes | None:
-    """Return the common prefix of the keys that reference the parent key `values`, or None if none can."""
-    parent_types = key_types.types_of(parent, constraint.foreign_columns)
-    child_types = key_types.types_of(child, constraint.columns)
-    given = dict(zip(constraint.columns, map(key_types.in_child_type, parent_types, child_types, values), strict=True))
-    if None in given.values():
-        return None
-    for number in way.numbers:
-        limits = key_ranges.INTEGER_RANGES.get(child.columns[number - 1].type)
-        if limits is not None and not limits[0] <= given[number] <= limits[1]:
-            return None
-    return prefix(child.storage, 0 if way.through is None else way.through.index_id) + b"".join(
-        [column_encoder(column)(given[number]) for number, column in zip(way.numbers, way.columns, strict=True)]
-    )
+_child_paths: dict[object, tuple[tuple[object, ...], _ChildPath | None]] = {}
+"""Cache by the tables and columns of a foreign key, validated like `_finders`."""
 
 
 def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -> _ChildPath | None:
+    """Return how to find the rows that reference a parent key, or None if that takes a full scan."""
+    current = child, catalog.table(constraint.foreign_table), *map(catalog.objects.get, child.indexes)
+    cached_as = child.oid, constraint.columns, constraint.foreign_table, constraint.foreign_columns
+    made_for, way = _child_paths.get(cached_as, ((), None))
+    if not made_for or not all(map(is_, made_for, current)):
+        way = _find_child_path(catalog, child, constraint)
+        _remember(_child_paths, cached_as, (current, way))
+    return way
+
+
+def _find_child_path(catalog: Catalog, child: Table, constraint: Constraint) -> _ChildPath | None:
     parent_types = key_types.types_of(catalog.table(constraint.foreign_table), constraint.foreign_columns)
     if not all(map(key_types.is_invertible, parent_types, key_types.types_of(child, constraint.columns))):
         return None
@@ -944,7 +972,7 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
 
     numbers = list(child.row_key[: len(wanted)])
     if set(numbers) == wanted and all(compares_like_parent(each, child.columns[each - 1].locale) for each in numbers):
-        return _ChildPath(None, numbers, key_types.row_key_columns(child, len(wanted)))
+        return _ChildPath(parent, child, constraint, None, numbers, key_types.row_key_columns(child, len(wanted)))
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
         is_complete = index.valid and index.predicate is None and not index.has_own_equality
@@ -953,7 +981,7 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
         if not index.is_searchable or not all(compares_like_parent(part.number, part.locale) for part in parts):
             continue
         columns = [key_types.part_column(child.columns[part.number - 1].type, part) for part in parts]
-        return _ChildPath(index, [part.number for part in parts], columns)
+        return _ChildPath(parent, child, constraint, index, [part.number for part in parts], columns)
     return None
 
 

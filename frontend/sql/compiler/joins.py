@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from frontend.sql.compiler.codegen import Scope, row_code
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
+from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
 from frontend.sql.compiler.scans import lookup_of_join
 from frontend.sql.executor import operators, spilling
 from frontend.sql.plan import logical, walk
@@ -400,10 +400,15 @@ def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: 
 
     pipe.row_goal = goal
     prefetches = pipe.may_compute_ahead() and node.lateral and function.kind != "plain"
-    if prefetches and (lookup := lookup_of_join(pipe, node.right, produced_columns(node.left))) is not None:
+    if prefetches and (lookup := _lookup(pipe, node)) is not None:
         pipe.produce_prefetching(node.left, scope, left_needed, lookup, lambda row, _: each(row))
     else:
         _produce_side(pipe, node.left, scope, left_needed, each)
+
+
+def _lookup(pipe: Pipeline, node: NestedLoop) -> Derived | None:
+    takes_all = node.kind in ("inner", "left") and pipe.row_goal is None and not pipe.function.may_stop
+    return lookup_of_join(pipe, node.right, produced_columns(node.left), takes_all=takes_all)
 
 
 def _inner_loop(

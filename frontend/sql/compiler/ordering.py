@@ -21,10 +21,11 @@ from frontend.sql.compiler.pushdown import WEIGHT, push_cut, push_merge
 from frontend.sql.executor import operators, sorting
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import PresortedSort
-from frontend.sql.plan.walk import produced_columns, references
+from frontend.sql.plan.walk import is_repeatable, produced_columns, references
 from frontend.types import oids
 from frontend.types.collators import Collator, equality_key, order_key
 from frontend.types.floats import descending_float_key
+from frontend.types.json_types import COMPARED_LENGTH_MAX, compare_jsonb
 from frontend.types.registry import is_short
 from storage.optimizations import ENABLED
 
@@ -87,7 +88,8 @@ def produce_sort(
         function.line(f"{stops} = 0; {stops}_key = None")
     if bound is not None:
         worst = module.fresh("worst")
-        function.line(f"{worst} = None; {worst}_full = 2 * {bound} + 1024")
+        by_document = node.keys[0].expression.type == oids.JSONB and _has_document_cutoff(node.keys)
+        function.line(f"{worst} = {worst}_document = None; {worst}_full = 2 * {bound} + {32 if by_document else 1024}")
 
     def keep(inner: Scope) -> None:
         if stop and isinstance(node, PresortedSort):
@@ -104,14 +106,17 @@ def produce_sort(
             else:
                 function.line(f"{rows}.append(({key}, {code}))")
             return
-        name = function.local(key, "y")
-        comparison = ">" if reverse else "<"
-        with function.block(f"if {worst} is None or {name} {comparison} {worst}:"):
-            function.line(f"{rows}.append(({name}, {code}))")
-            with function.block(f"if len({rows}) >= {worst}_full:"):
-                function.line(f"{module.bind(order, 'order')}.sort({rows})")
-                function.line(f"del {rows}[{bound}:]")
-                function.line(f"if {rows}: {worst} = {rows}[-1][0]")
+        document = pipe.stored(node.keys[0].expression, inner).code if by_document else ""
+        with function.only_if(document and _may_precede(pipe, node.keys[0], document, f"{worst}_document")):
+            name = function.local(key, "y")
+            with function.block(f"if {worst} is None or {name} {'>' if reverse else '<'} {worst}:"):
+                function.line(f"{rows}.append(({name}, {code}, {document}))")
+                with function.block(f"if len({rows}) >= {worst}_full:"):
+                    function.line(f"{module.bind(order, 'order')}.sort({rows})")
+                    function.line(f"del {rows}[{bound}:]")
+                    function.line(f"if {rows}: {worst} = {rows}[-1][0]")
+                    if document:
+                        function.line(f"if {rows}: {worst}_document = {rows}[-1][2]")
 
     if stop:
         pipe.row_goal = bound
@@ -133,6 +138,24 @@ def produce_sort(
         if not bare:
             function.line(f"{row} = {item}[1]")
         consume({**scope, **pipe.unpack(row, layout)})
+
+
+def _has_document_cutoff(keys: Sequence[logical.SortKey]) -> bool:
+    """Check whether a top-N sort by jsonb may reject a row by one comparison, which costs far less than its key."""
+    return is_repeatable(keys[0].expression) and all(isinstance(key.expression, logical.ColumnRef) for key in keys[1:])
+
+
+def _may_precede(pipe: Pipeline, key: logical.SortKey, document: str, cutoff: str) -> str:
+    """Return the source of a test that fails only if the jsonb value `document` sorts after `cutoff`."""
+    string_key = str if key.collator is None or key.collator.order is None else key.collator.key
+    after = -1 if key.descending else 1
+
+    def may_precede(value: str | None, last: str | None) -> bool:
+        if value is None or last is None or not len(last) < 4 * len(value) < COMPARED_LENGTH_MAX:
+            return True  # A much longer cutoff would cost more than the key, and a large value needs its guard.
+        return compare_jsonb(value, last, string_key) != after
+
+    return f"{pipe.module.bind(may_precede, 'may_precede')}({document}, {cutoff})"
 
 
 def _stop_after(pipe: Pipeline, node: PresortedSort, scope: Scope, seen: str, enough: str) -> None:

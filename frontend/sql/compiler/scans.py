@@ -23,7 +23,7 @@ from frontend.sql.functions import key_conversions
 from frontend.sql.functions.comparison_operators import OPERATORS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
-from frontend.sql.plan.physical import AccessPath, Bound, Conversion, DistanceOrder
+from frontend.sql.plan.physical import AccessPath, Bound, Conversion, DistanceOrder, TidPath
 from frontend.sql.plan.walk import is_repeatable, references
 from frontend.types import oids
 from frontend.types.registry import hash_key
@@ -57,10 +57,6 @@ def ctid_precondition(pipe: Pipeline, scan: logical.Scan, condition: logical.Exp
     The test, which may be "", spares a client that reads a table in ranges of pages a full scan for each range.
     """
     own, tests = scan.columns[scan.attributes.index(logical.CTID)].id, []
-
-    def is_known(value: object) -> bool:
-        return not (walk.has_effects(value) or walk.free_columns(value) or walk.contains(value, logical.Scan))
-
     for item in walk.walk_local(condition):
         values: tuple[logical.Expression, ...]
         match item:
@@ -74,7 +70,7 @@ def ctid_precondition(pipe: Pipeline, scan: logical.Scan, condition: logical.Exp
                 symbol, values = "=", (item.array,)
             case _:
                 continue
-        if column.id != own or symbol not in OPERATORS or not is_known(values):
+        if column.id != own or symbol not in OPERATORS or not _is_known(values):
             continue
         if symbol in ("=", "<>"):
             check = pipe.module.bind(row_tids.check_lookups, "check_lookups")
@@ -83,6 +79,11 @@ def ctid_precondition(pipe: Pipeline, scan: logical.Scan, condition: logical.Exp
             may_pass = pipe.module.bind(partial(row_tids.may_pass, OPERATORS[symbol]), "may_pass")
             tests.append(f"{may_pass}({pipe.code(values[0], scope)})")
     return " and ".join(tests)
+
+
+def _is_known(value: object) -> bool:
+    """Check whether a value comes from the statement itself, and not from rows."""
+    return not (walk.has_effects(value) or walk.free_columns(value) or walk.contains(value, logical.Scan))
 
 
 def _scan_path(reader: _Reader, path: AccessPath | None, scope: Scope) -> None:
@@ -440,7 +441,8 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     elif path is None and bounds is None and goal is None and (columns := reader.columns()) is not None:
         opening, has_columns = f"{reader.reads}.scan_columns({between}, {', '.join(columns)})", True
     else:
-        opening, has_columns = f"{reader.reads}.scan({between}{reverse})", False
+        is_joined = is_repeated and goal is None and not (function.may_stop or reverse)
+        opening, has_columns = f"{reader.reads}.{'scan_joined' if is_joined else 'scan'}({between}{reverse})", False
     # Metering a whole batch is faster, but would count rows that a loop which stops early never reaches.
     fetch = "fetch" if goal is None and not function.may_stop else "each"
     is_counting = bool(counters) and not (reader.with_row or reader.with_key)
@@ -492,12 +494,15 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
 def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     """Emit one lookup per distinct value of IN (…) or = ANY (array)."""
     function, module, pipe = reader.function, reader.module, reader.pipe
-    column = path.key[len(path.equals)]
     if path.many is not None:
         items = pipe.expressions.tuple_of(path.many, scope)
     else:
         assert path.many_array is not None
         items = f"{module.bind(flattened, 'flattened')}({pipe.code(path.many_array, scope)})"
+    if type(path) is TidPath:
+        _by_tids(reader, path, scope, items)
+        return
+    column = path.key[len(path.equals)]
     if path.convert is not None:
         items = _converted(pipe, key_conversions.equal_keys, path.convert, items)
     fitting = module.bind(key_ranges.distinct_lookup_values, "distinct_lookup_values")
@@ -508,10 +513,36 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
         items = f"sorted({items}, key={module.bind(column_encoder(column), 'encode')}, reverse={path.reverse})"
     if module.is_remote and is_repeatable(_bounding(path)):
         wanted = f"[*map(lambda {item}: {_wanted(pipe, reader.table, path, scope, (item,))}, batch)]"
-        items = pipe.prefetching(items, _prefetch_call(pipe, path, wanted, with_rows=reader.with_row))
+        takes_all = pipe.row_goal is None and not function.may_stop
+        call = _prefetch_call(pipe, path, wanted, with_rows=reader.with_row, takes_all=takes_all)
+        items = pipe.prefetching(items, call)
     with function.block(f"for {item} in {items}:"):
         _one(reader, path, scope, (item,))
         function.counted_yield_point("8")
+
+
+def _by_tids(reader: _Reader, path: TidPath, scope: Scope, items: str) -> None:
+    """Emit a scan of the key ranges that the tids `items` point to, which passes the rows that have such a ctid."""
+    function, module, consume = reader.function, reader.module, reader.consume
+    wanted = function.local(f"{module.bind(row_tids.distinct, 'distinct')}({items})", "tids")
+    if _is_known(path.many or path.many_array):
+        function.line(f"{module.bind(row_tids.check_lookups, 'check_lookups')}({wanted})")
+
+    def if_wanted(found: Scope) -> None:
+        tid = module.bind(row_tids.tid_maker(reader.table), "tid")
+        with function.block(f"if {tid}({reader.key}, {reader.stored}) in {wanted}:"):
+            consume(found)
+
+    reader.with_key, reader.consume = True, if_wanted
+    find = row_tids.range_finder(reader.table, path.primary_index, path.primary_key)
+    bounds, ranges = module.fresh("b"), f"{module.bind(find, 'tid_ranges')}({reader.reads}, {wanted})"
+    if module.is_remote:
+        call = _prefetch_call(reader.pipe, path, "batch", with_rows=False, takes_all=False)
+        ranges = reader.pipe.prefetching(ranges, call)
+    with function.block(f"for {bounds} in {ranges}:"):
+        _walk(reader, path, scope, bounds)
+        function.counted_yield_point("8")
+    reader.consume = consume
 
 
 def _bounding(path: AccessPath) -> object:
@@ -531,17 +562,26 @@ def _wanted(pipe: Pipeline, table: Table, path: AccessPath, scope: Scope, extra:
     return f"({code} if {' and '.join(tests)} else None)" if tests else code
 
 
-def _prefetch_call(pipe: Pipeline, path: AccessPath, wanted: str, *, with_rows: bool) -> str:
+def _prefetch_call(pipe: Pipeline, path: AccessPath, wanted: str, *, with_rows: bool, takes_all: bool) -> str:
     """Return the source of the call that prefetches `wanted`, a list of the values of `_wanted`."""
     arguments = f"{pipe.reader()}, {wanted}, with_rows={with_rows and path.index is not None}"
     if _is_point(path):
         return f"{pipe.module.bind(prefetching.prefetch_keys, 'prefetch')}({arguments})"
-    return f"{pipe.module.bind(prefetching.prefetch_ranges, 'prefetch')}({arguments}, reverse={path.reverse})"
+    arguments += f", reverse={path.reverse}, takes_all={takes_all}"
+    return f"{pipe.module.bind(prefetching.prefetch_ranges, 'prefetch')}({arguments})"
 
 
-def lookup_of_join(pipe: Pipeline, inner: logical.Plan, outer_ids: Needed) -> Derived | None:
-    """Return how to prefetch for the inner side of a nested loop, or None unless it is one lookup per outer row."""
+def lookup_of_join(
+    pipe: Pipeline, inner: logical.Plan, outer_ids: Needed, *, takes_all: bool = False
+) -> Derived | None:
+    """Return how to prefetch for a nested loop's inner side, or None unless it is one lookup per outer row.
+
+    Args:
+        takes_all: The consumer takes every row of `inner`.
+    """
     while isinstance(inner, logical.Filter | logical.Project | logical.Limit | logical.Sort | logical.Aggregate):
+        if not isinstance(inner, logical.Filter | logical.Project):
+            takes_all = type(inner) in (logical.Sort, logical.Aggregate)
         inner = inner.input
     if not isinstance(inner, logical.Scan) or not isinstance(inner.path, AccessPath):
         return None
@@ -553,7 +593,7 @@ def lookup_of_join(pipe: Pipeline, inner: logical.Plan, outer_ids: Needed) -> De
     return Derived(
         _bounding(path),
         lambda ahead, row: ahead.attempted(lambda: _wanted(ahead, table, path, row)),
-        lambda wanted: _prefetch_call(pipe, path, wanted, with_rows=True),
+        lambda wanted: _prefetch_call(pipe, path, wanted, with_rows=True, takes_all=takes_all),
     )
 
 

@@ -8,7 +8,7 @@ both. Plans for a local store contain no calls of these functions.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -78,17 +78,23 @@ def prefetch_keys(reader: Reader, keys: Iterable[bytes | None], *, with_rows: bo
 
 
 def prefetch_ranges(
-    reader: Reader, ranges: Iterable[Range | None], *, with_rows: bool = False, reverse: bool = False
+    reader: Reader,
+    ranges: Iterable[Range | None],
+    *,
+    with_rows: bool = False,
+    reverse: bool = False,
+    takes_all: bool = False,
 ) -> None:
     """Fetch the first few pairs of each (low, high) range for the scans that follow, ignoring None.
 
     Args:
         with_rows: Also fetch the rows of the index entries among them.
+        takes_all: The scans will read their ranges to the end, so that more pairs are worth fetching.
     """
-    wanted: Sequence[Range] = [each for each in dict.fromkeys(ranges) if each is not None]
+    wanted = [each for each in ranges if each is not None]
     if len(wanted) < 2:
         return
-    pairs = reader.store.prefetch_scans(wanted, reader.snapshot, reverse=reverse)
+    pairs = reader.store.prefetch_scans([*dict.fromkeys(wanted)], reader.snapshot, reverse=reverse, takes_all=takes_all)
     if with_rows:
         _prefetch_rows(reader, pairs)
 

@@ -94,7 +94,7 @@ def structured_node(node: Node, options: Options) -> Node:
 # ── text format ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _SHOWN = (
-    "Output", "One-Time Filter", "Recheck Cond", "Index Cond", "Order By", "Hash Cond", "Join Filter",
+    "Output", "One-Time Filter", "Recheck Cond", "Index Cond", "TID Cond", "Order By", "Hash Cond", "Join Filter",
     "Rows Removed by Join Filter", "Sort Key", "Presorted Key", "Group Key", "Rows Removed by Index Recheck", "Filter",
     "Rows Removed by Filter", "Conflict Resolution", "Conflict Arbiter Indexes", "Storage Filter", "Storage Group Key",
     "Storage Aggregates", "Storage Sort Key", "Storage Limit",

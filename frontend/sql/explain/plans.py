@@ -24,6 +24,7 @@ from frontend.sql.plan.physical import (
     OneTimeFilter,
     OrderedAggregate,
     PresortedSort,
+    TidPath,
     VirtualPath,
     recheck_conditions,
 )
@@ -416,6 +417,8 @@ class PlanDescriber:
         found["Alias"] = plan.alias or plan.table.name
         if not isinstance(path, AccessPath) or (path.full and path.index is None and not path.reverse):
             return found
+        if isinstance(path, TidPath):
+            return found | {"Node Type": "Tid Scan", "TID Cond": self._all_of(plan, path.conditions)}
         order = next((item for item in path.search if isinstance(item, DistanceOrder)), None)
         if (path.search or path.arms) and order is None:
             condition = self._all_of(plan, path.conditions)
@@ -466,6 +469,8 @@ class PlanDescriber:
         }
         if path.arms:
             return {"Node Type": "BitmapOr", **costs, "Plans": [self._bitmap(plan, arm) for arm in path.arms]}
+        if isinstance(path, TidPath):
+            return {"Node Type": "Tid Scan", **costs, "TID Cond": self._all_of(plan, path.conditions)}
         name = path.index.name if path.index is not None else self._primary_name(plan)
         found = {"Node Type": "Bitmap Index Scan", "Index Name": name, **costs}
         return found | {"Index Cond": self._all_of(plan, path.conditions)} if path.conditions else found

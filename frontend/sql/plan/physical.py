@@ -125,6 +125,18 @@ class AccessPath:
         return not bounded and self.ordered
 
 
+@plan_node
+class TidPath(AccessPath):
+    """A lookup of the rows whose ctid is in `many` or `many_array`.
+
+    Attributes:
+        primary_index, primary_key: The `index` and `key` by which the integers in short tids are looked up, if any.
+    """
+
+    primary_index: Index | None = None
+    primary_key: tuple[KeyColumn, ...] = ()
+
+
 def recheck_conditions(plan: Plan) -> tuple[Expression, ...]:
     """Return the conditions of a scan's access path that must be rechecked on each row that it finds."""
     path = plan.path if isinstance(plan, Scan) else None

@@ -25,12 +25,21 @@ from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 from frontend.sql.executor.gin import operator_class, with_operand
 from frontend.sql.executor.key_types import has_ordered_keys, is_key_compatible, part_column, row_key_columns
+from frontend.sql.executor.row_tids import has_short_tids, whole_key_bytes
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable
 from frontend.sql.plan.logical import COMMUTED
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, Conversion, InvertedCondition, VirtualPath
+from frontend.sql.plan.physical import (
+    AccessPath,
+    Bound,
+    ColumnCondition,
+    Conversion,
+    InvertedCondition,
+    TidPath,
+    VirtualPath,
+)
 from frontend.sql.plan.walk import conjunction, conjuncts
 from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.probes import Probes
@@ -468,9 +477,35 @@ def candidates(
         if implies_index_predicate(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
             found.append(inverted_search(shape, conditions, own, table_rows))
     for condition in conditions:
-        if _is_or(condition) and ENABLED.or_scans:
+        if isinstance(condition, logical.BooleanOperation) and condition.operator == "or" and ENABLED.or_scans:
             found.append(_either(scan, condition, conditions, table_rows, shares))
+    if logical.CTID in scan.attributes and ENABLED.converted_keys:
+        found += [_by_tid(scan, condition, table_rows, shares) for condition in conditions]
     return [*filter(None, found)]
+
+
+def _by_tid(
+    scan: logical.Scan, condition: logical.Expression, table_rows: float, shares: SelectivityEstimator
+) -> Candidate | None:
+    """Build the path for `ctid = value`, `ctid IN (…)` or `ctid = ANY (array)`, or return None."""
+    table, ctid = scan.table, reference_to(scan.columns[scan.attributes.index(logical.CTID)])
+    match = _match(condition, ctid, walk.produced_columns(scan))
+    if match is None or match.kind not in ("=", "in", "any"):
+        return None
+    values = match.items if match.value is None else (match.value,)
+    is_exact = bool(whole_key_bytes(table))
+    if not is_exact and walk.free_columns(values):
+        return None  # All keys may begin alike, so that each outer row would read the whole table.
+    count = shares.length(values[0]) if match.kind == "any" else float(len(values))
+    path = TidPath(index=None, key=(), conditions=(condition,), rows=count, lookups=count)
+    path = replace(path, many_array=values[0]) if match.kind == "any" else replace(path, many=values)
+    if has_short_tids(table):
+        for shape in shares.shapes(scan):
+            if shape.unique and (shape.index.primary if shape.index else table.row_key == table.key_columns):
+                path = replace(path, primary_index=shape.index, primary_key=shape.columns)
+        if not path.primary_key:
+            return None
+    return Candidate(path, SEEK_COST * count + (count if is_exact else table_rows) * ROW_COST, (condition,))
 
 
 def implies_index_predicate(
@@ -669,8 +704,7 @@ def _match_index(
     if shape.predicate:
         share *= shares.selectivity(conjunction([part for part in shape.predicate if part not in used]))
     count = len(equals) + (path.many is not None or path.many_array is not None)
-    complete = shape.unique and count == len(shape.columns) and path.low is None and path.high is None
-    complete = complete and (only_values or not shape.nulls_distinct) and path.prefix is None
+    complete = shape.unique and count == len(shape.columns) and (only_values or not shape.nulls_distinct)
     rows = listed if complete else table_rows * share
     path = replace(
         path, index=shape.index, key=shape.columns, equals=tuple(equals), conditions=tuple(used), unique=complete,

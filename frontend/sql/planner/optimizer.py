@@ -709,7 +709,7 @@ class Planner(JoinPlanner):
         if type(keys[0]) is DistanceKey:
             return vector_scan(self, scan, conditions, keys[0].expression)
         rows = self.statistics.rows(scan.table)
-        found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
+        found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if item.path.key}
         nearest = paths_by_distance(scan, conditions, keys, rows, self, hides_rows=self.hides_rows) if wanted else ()
         plans = [self.with_path(scan, conditions, item.path, item.answered) for item in nearest]
         keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])

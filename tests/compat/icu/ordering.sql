@@ -24,6 +24,8 @@ SELECT id FROM t ORDER BY ROW(c, id);
 SELECT r FROM (SELECT ROW(sv, id) AS r FROM t OFFSET 0) q ORDER BY r;
 SELECT id FROM t ORDER BY to_jsonb(s), id;
 SELECT id FROM t ORDER BY jsonb_build_object('k', ARRAY[s]), id;
+SELECT id, n FROM t, generate_series(1, 9) n ORDER BY jsonb_build_object('k', s), id DESC, n LIMIT 20;
+SELECT '{"a": 2}'::jsonb < '{"B": 1}', '{"k": ["a"]}'::jsonb < '{"k": ["B"]}';
 CREATE TYPE mood AS ENUM ('sad', 'Ok', 'happy');
 CREATE TYPE pair AS (m mood, a text COLLATE "C", b text);
 SELECT ('Ok', 'a', 'a')::pair < ('Ok', 'B', 'B')::pair, ('Ok', 'a', 'a')::pair < ('Ok', 'a', 'B')::pair, ('sad', 'z', 'z')::pair < ('Ok', 'a', 'a')::pair, (('Ok', 'a', 'a')::pair).a < 'B';

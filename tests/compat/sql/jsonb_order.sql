@@ -5,3 +5,9 @@ select id from docs order by doc, id;
 select id from docs order by doc desc, id limit 7;
 select id, dense_rank() over (order by array[doc]) from docs order by id;
 select a.id, count(*) filter (where a.doc < b.doc), count(*) filter (where a.doc <= b.doc), sum(b.id) filter (where a.doc > b.doc), sum(b.id) filter (where a.doc >= b.doc) from docs a, docs b group by a.id order by a.id;
+-- A top-N sort compares each document with the last one that it keeps.
+insert into docs select id + 100, jsonb_build_object('k', doc, 'z', id % 2) from docs;
+insert into docs select id + 200, case when id % 40 > 0 then doc end from docs;
+select n, array(select id from docs order by doc, id desc limit n), array(select id from docs order by doc desc nulls last, id desc limit n) from generate_series(0, 60, 5) n;
+select n, array(select id from docs order by doc -> 'k', id limit n), array(select id from docs order by doc desc, id limit n offset 1) from generate_series(1, 21, 5) n;
+select a.id, sum(b.id) filter (where a.doc < b.doc) from docs a, docs b where a.id / 100 = 1 and b.id / 100 = 1 group by a.id order by a.id;

@@ -76,6 +76,8 @@ def main() -> None:
         "scan_columns": scan,
     }.items():
         patch.setattr(Transaction, name, wrap(getattr(Transaction, name)))
+    # cached ranges would not be counted
+    patch.setattr(Transaction, "scan_joined", Transaction.scan)
     # at a gateway, the rows that storage nodes reject or merge would not be counted
     patch.setattr(Transaction, "_storage_nodes", lambda *_: None)
     # on a slow machine, a statement would restart and be counted twice

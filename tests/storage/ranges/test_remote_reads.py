@@ -18,7 +18,7 @@ from storage.encoding.rows import encode_row
 from storage.encoding.versions import DamagedView
 from storage.mvcc.logical_sizes import finish
 from storage.pushdown import Pushdown
-from storage.ranges import gateway_view, read_server, remote_scans, remote_store, router
+from storage.ranges import gateway_view, key_filters, read_server, remote_scans, remote_store, router
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.ranges.read_requests import GET, SCAN, VERSIONS
 from storage.store import NEWEST, Scan
@@ -109,6 +109,46 @@ def test_ascending_new_keys_are_checked_without_requests(tmp_path: Path) -> None
         cluster.commit([(key(700), b"large", insert)], more=True)
         cluster.commit([], part=1)
         assert await get(cluster, 700) == b"large"
+
+    with_cluster(tmp_path, test)
+
+
+@pytest.mark.usefixtures("patient")
+def test_unordered_new_keys_are_checked_without_requests(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        cluster.place([key(3000)])
+        insert = int(WriteKind.INSERT)
+        cluster.commit([(key(6001), b"deleted", insert)])
+        inserted = cluster.view.snapshot
+        cluster.commit([*rows(5000)[::2], (key(6001), b"", int(WriteKind.DELETE))], more=True)
+        cluster.commit([], part=1)
+        for number in range(4999, 0, -10):
+            assert await get(cluster, number) is None
+            await until(lambda: not cluster.store.router._open)
+        assert cluster.asked(GET.name)[0] <= 4 * key_filters.MISSES_PER_PAGE
+        assert all(await waiting.call(cluster.store.get_each, [*map(key, range(0, 5000, 2))], NEWEST))
+        assert await get(cluster, 6001, inserted) == b"deleted"
+        cluster.commit([(key(1), b"small", insert)])
+        assert await get(cluster, 1) == b"small"
+        cluster.commit([(key(3), b"large", insert)], more=True)
+        cluster.commit([], part=1)
+        assert [await get(cluster, 1), await get(cluster, 3)] == [b"small", b"large"]
+
+    with_cluster(tmp_path, test)
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_key_filter_that_keeps_expiring_is_rarely_read(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        load(cluster, 3000)
+        for number in range(9000, 8600, -1):
+            assert await get(cluster, number) is None
+            await until(lambda: not cluster.store.router._open)
+            if number % 20 == 0:
+                cluster.commit(rows(1, WriteKind.UPDATE), more=True)
+                cluster.commit([], part=1)
+        assert 0 < cluster.asked(SCAN.name)[0] <= 6
 
     with_cluster(tmp_path, test)
 

@@ -22,7 +22,7 @@ from storage.encoding.rows import decode_stored, encode_row
 from storage.mvcc import scans
 from storage.optimizations import ENABLED
 from storage.pushdown import Condition, Cut, Pushdown
-from storage.ranges import read_server, remote_scans, remote_store, router
+from storage.ranges import key_filters, read_server, remote_scans, remote_store, router
 from storage.store import NEWEST
 from tests.storage.cache.test_read_cache import Versions, seen
 from tests.storage.ranges.reading import Cluster, with_cluster
@@ -41,7 +41,8 @@ TINY = (
     (remote_store, "KEYS_PER_REQUEST", 4), (remote_store, "REQUESTS_MAX", 2), (remote_store, "CACHE_BYTES_MIN", 6000),
     (router, "TICK_SECONDS", 0.001), (router, "PATIENCE_SECONDS", 0.002), (router, "SLOW_SECONDS", 0.02),
     (router, "LONG_PATIENCE_SECONDS", 0.002), (remote_store, "ASCENDING_KEYS", 1), (remote_store, "PREFIXES_MAX", 2),
-    (read_server, "REDUCED_ROWS_MAX", 6),
+    (read_server, "REDUCED_ROWS_MAX", 6), (key_filters, "MISSES_PER_PAGE", 1), (key_filters, "PAGE_KEYS", 4),
+    (key_filters, "PAUSE_MISSES_MAX", 1), (key_filters, "BYTES_MAX", 1500), (key_filters, "FILTERS_MAX", 2),
 )  # fmt: skip
 
 
