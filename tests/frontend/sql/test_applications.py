@@ -123,6 +123,7 @@ class Reads:
         patch.setattr(Transaction, "get", counted_get)
         patch.setattr(Transaction, "get_joined", counted_get)
         patch.setattr(mvcc.VersionedStore, "get_known", lambda *_: [])  # simulate empty caches
+        patch.setattr(mvcc.VersionedStore, "known_range", lambda *_: None)
         patch.setattr(mvcc.VersionedStore, "get_each", counted_get_each)
         for kind in (mvcc.SharedIteratorScan, RangeScan, scans.Scan, scans.ReverseScan):
             patch.setattr(kind, "fetch", self._counted(kind.fetch))
