@@ -83,6 +83,9 @@ PREFETCHED_BYTES_MAX = 8 << 20
 ASCENDING_KEYS = 4
 """How many absent keys in ascending order make the store look for an empty range. Random keys do so once in 24."""
 
+FEW_KEYS = 16
+"""A prefetch of more keys shares its round trip so well that knowledge of absent keys would gain little."""
+
 PREFIXES_MAX = 1000
 """The number of tables and indexes whose `_Absent` is kept. The oldest is dropped."""
 
@@ -230,7 +233,7 @@ class RemoteStore(SystemStore):
             waiting.require_waiting()
         self._turn += 1
         request = Request(GET, GetRequest(snapshot, [key]), key, self._turn)
-        request.callbacks.append(partial(self._keep_single, request))
+        request.callbacks.append(partial(self._keep_few, request))
         waiting.wait(self.router.send(request))
         values: list[bytes | None] = request.result
         return values[0]
@@ -242,12 +245,16 @@ class RemoteStore(SystemStore):
             body: Any = request.body
             self._keep(body.snapshot, body.keys, request.result)
 
-    def _keep_single(self, request: Request) -> None:
-        """Keep the reply for one key. If it ends a series of ascending absent keys, ask for the next existing key."""
+    def _keep_few(self, request: Request) -> None:
+        """Keep the reply for a few keys, such as those of one row, and note an absent one of each table or index."""
         self._keep_reply(request)
-        if request.error is not None or request.result[0] is not None or not ENABLED.row_cache:
-            return
-        key, prefix = request.key, request.key[: encoding.PREFIX_LENGTH]
+        if request.error is None and ENABLED.row_cache and None in request.result:
+            pairs = zip(cast(GetRequest, request.body).keys, request.result, strict=False)
+            for prefix, key in {key[: encoding.PREFIX_LENGTH]: key for key, value in pairs if value is None}.items():
+                self._note_absent(prefix, key, request)
+
+    def _note_absent(self, prefix: bytes, key: bytes, request: Request) -> None:
+        """Count a key that `request` found absent. If it ends an ascending series, ask for the next existing key."""
         if (absent := self._absent.get(prefix)) is None:
             if len(self._absent) >= PREFIXES_MAX:
                 del self._absent[next(iter(self._absent))]
@@ -293,7 +300,8 @@ class RemoteStore(SystemStore):
             snapshot, rows = min(snapshot, self._frontier_ts), self._rows
             wanted = [key for key in keys if key >= FIRST_KEY and rows.get(key) is not _TOO_LARGE]
             if missing := {key for key in wanted if self._cached(key, snapshot) is _UNKNOWN}:
-                self._read_many(GET, missing, partial(GetRequest, snapshot), self._keep_reply, PREFETCH_REPEATS_MAX)
+                keep = self._keep_few if len(missing) <= FEW_KEYS else self._keep_reply
+                self._read_many(GET, missing, partial(GetRequest, snapshot), keep, PREFETCH_REPEATS_MAX)
 
     def get_version(self, key: bytes, snapshot: int) -> Version | None:
         """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None."""

@@ -138,6 +138,20 @@ def test_unordered_new_keys_are_checked_without_requests(tmp_path: Path) -> None
 
 
 @pytest.mark.usefixtures("patient")
+def test_the_new_keys_of_a_row_are_prefetched_without_requests(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        load(cluster, 1)
+        for number in range(1, 100):
+            entry = keys.prefix(1000, 1) + bytes([number * 37 % 101])
+            await waiting.call(cluster.store.prefetch, [key(number), entry], NEWEST)
+            await until(lambda: not cluster.store.router._open)
+        assert cluster.asked(GET.name)[0] <= key_filters.MISSES_PER_PAGE
+
+    with_cluster(tmp_path, test)
+
+
+@pytest.mark.usefixtures("patient")
 def test_a_key_filter_that_keeps_expiring_is_rarely_read(tmp_path: Path) -> None:
     async def test(cluster: Cluster) -> None:
         cluster.place([])
