@@ -4,6 +4,7 @@
 
 The clocks cover all of the server's processes, so background work counts for the statement during which it runs, and
 concurrent statements share the time equally. Statements that differ only in their values are counted together.
+The proxy's delays leave the CPU's caches colder, which raises the times of short statements on any server.
 """
 
 from __future__ import annotations
