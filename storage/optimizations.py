@@ -209,6 +209,8 @@ class Switches:
             and stored verifier are the same.
         shared_position: a local gateway reads without a read barrier. The node is a single node, and the local gateway
             has reached the journal position that the main process keeps in shared memory.
+        direct_reads: a local gateway reads the table files of its main process, and sends no message. It has all
+            writes that the files lack in memory, so none of them belongs to a large transaction.
         waits_by_key: a statement waits only for those commits in flight between regions that write what it reads. They
             change no definitions, and the session has no open cursor.
         busy_queues: SKIP LOCKED asks for any of several rows without trying the first alone. The lock manager is in
@@ -334,6 +336,7 @@ class Switches:
     forking: bool = True
     password_cache: bool = True
     shared_position: bool = True
+    direct_reads: bool = True
     waits_by_key: bool = True
     busy_queues: bool = True
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from rocksdict import (
+    AccessType,
     BottommostLevelCompaction,
     Cache,
     CompactOptions,
@@ -83,6 +84,14 @@ class _OrderedDatabase:
         vars(self).update({name: getattr(raw, name) for name in dir(raw) if not name.startswith("_")})
         for name in ("iter", "items", "keys", "values"):
             setattr(self, name, partial(getattr(raw, name), read_opt=read_options()))
+
+
+def open_read_only(path: Path, block_cache: Cache) -> Any:
+    """Open the present files of a database that another process writes. Raises rocksdict's plain Exception."""
+    options, access = _options(block_cache, 1 << 20), AccessType.read_only(False)
+    options.create_if_missing(False)
+    options.set_max_file_opening_threads(1)
+    return _OrderedDatabase(Rdict(str(path), options, column_families={"default": options}, access_type=access))
 
 
 class ViewFiles:

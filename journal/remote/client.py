@@ -348,6 +348,11 @@ class JournalClient:
                 loop.call_soon(self._start_barrier, self._reads)
         self._reads.append((callback, accept))
 
+    def await_position(self, position: int, callback: ReadCallback) -> None:
+        """Do what `barrier` does, without a request, if all such commits are known to end at a later `position`."""
+        deadline = self.lifetime.loop.time() + LEADER_SECONDS_MAX
+        self._follower.wait(position, lambda is_reached: callback(None if is_reached else _BEHIND), deadline)
+
     def _serve_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
         """Confirm the barrier of a follower below like a read of this node: by a request that has yet to be sent."""
         self.barrier(lambda refusal: reply(Confirmed(refusal, self.frontier.position, self._follower.closed_us)))

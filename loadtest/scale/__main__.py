@@ -40,7 +40,13 @@ def main() -> None:
     command.add_argument("--quota", type=float, default=0.125, help="the share of a core that stands for a core")
     command.add_argument("--clients", type=int, default=64)
     command.add_argument("--seconds", type=int, default=10, help="duration of each measurement")
-    command.set_defaults(run=lambda given: processes.run(given.processes, given.quota, given.clients, given.seconds))
+    command.add_argument("--scripts", nargs="+", choices=processes.SCRIPTS, default=[*processes.SCRIPTS])
+    command.add_argument("--idle-main", action="store_true", help="give all clients to the local gateways")
+    command.set_defaults(
+        run=lambda given: processes.run(
+            given.processes, given.quota, given.clients, given.seconds, given.scripts, is_main_idle=given.idle_main
+        )
+    )
     command = commands.add_parser("copy", help="the cost of a bulk load, by process")
     command.add_argument("--rows", type=int, default=1_000_000)
     command.set_defaults(run=lambda given: bulk.run(given.rows))

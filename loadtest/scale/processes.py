@@ -1,7 +1,8 @@
 """Throughput of one node with more and more `processes`, each process with the same CPU quota, which stands for a core.
 
-All clients use the node's one port. `cached reads` and `computation` use 1,000 rows, which the local gateways soon have
-in their caches. The built-in scripts use a million, so the main process answers nearly every read.
+All clients use the same port. `cached reads` and `computation` use 1,000 rows, and the built-in scripts a million.
+With `--idle-main`, only the local gateways get clients, so `main` is the work that no further core can take.
+`--idle-main --processes 2 5` thus compares four local gateways with one.
 """
 
 from __future__ import annotations
@@ -15,8 +16,13 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+import psutil
+import psycopg
+
+from frontend.wire.cancellation import NODE_SHIFT
+from journal.proposals.transaction_ids import LEASED_NODES
 from loadtest.builds import wait_until_idle
-from loadtest.cpu_time import cpu_time_seconds, process_tree
+from loadtest.cpu_time import cpu_time_seconds
 from loadtest.node_process import START
 from loadtest.postgresql import client
 from loadtest.scale.cluster import HOST, Node
@@ -40,10 +46,12 @@ SCRIPTS = {
 """The text of each pgbench script, or "" for a built-in one."""
 
 
-def run(counts: Sequence[int], quota: float, clients: int, seconds: int) -> bool:
+def run(
+    counts: Sequence[int], quota: float, clients: int, seconds: int, scripts: Sequence[str], *, is_main_idle: bool
+) -> bool:
     """Print the results, and return True. A failed transaction raises SystemExit."""
     print(f"{quota:g} of a core for each process, {clients} clients in all; µs of CPU time per transaction")
-    print(f"{'processes':>21} {'tps':>6} {'ratio':>5} {'main':>6} {'others':>6}")
+    print(f"{'processes':>21} {'tps':>6} {'ratio':>5} {'main':>6} {'others':>6}  MiB of each process (PSS)")
     first: dict[str, float] = {}
     with limited({os.getpid(): None}), tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary:
         for count in counts:
@@ -55,21 +63,38 @@ def run(counts: Sequence[int], quota: float, clients: int, seconds: int) -> bool
                 if not first:
                     command = [client("pgbench"), "-i", "-I", "dtpgv", "-s", str(SCALE), node.url]
                     subprocess.run(command, check=True, capture_output=True)
-                for name, text in SCRIPTS.items():
+                if is_main_idle:
+                    _occupy_main(node, clients, stack)
+                for name in scripts:
                     wait_until_idle(Target("Boreal", HOST, node.port, process=node.pid))
-                    (file := Path(temporary, "script")).write_text(text)
+                    (file := Path(temporary, "script")).write_text(text := SCRIPTS[name])
                     script = ["-f", str(file)] if text else ["-b", name]
                     rate, main_us, others_us = measure(node, script, quota, clients, seconds)
                     ratio = rate / first.setdefault(name, rate)
-                    print(f"{name:13} {count:7} {rate:6.0f} {ratio:5.2f} {main_us:6.0f} {others_us:6.0f}", flush=True)
+                    sizes = [psutil.Process(each).memory_full_info().pss >> 20 for each in (node.pid, *_gateways(node))]
+                    figures = f"{rate:6.0f} {ratio:5.2f} {main_us:6.1f} {others_us:6.0f} "
+                    print(f"{name:13} {count:7} {figures}", *sizes, flush=True)
     return True
+
+
+def _occupy_main(node: Node, count: int, stack: ExitStack) -> None:
+    """Give the main process more than `count` idle sessions, so that it passes on that many new ones."""
+    with ExitStack() as others:
+        while count >= 0:
+            connection = psycopg.connect(node.url)
+            is_main = connection.info.backend_pid >> NODE_SHIFT not in LEASED_NODES
+            (stack if is_main else others).callback(connection.close)
+            count -= is_main
+
+
+def _gateways(node: Node) -> list[int]:
+    children = psutil.Process(node.pid).children()
+    return [each.pid for each in children if "local_gateway_process" in " ".join(each.cmdline())]
 
 
 def measure(node: Node, script: Sequence[str], quota: float, clients: int, seconds: int) -> tuple[float, float, float]:
     """Return (transactions per second, µs of CPU time for each in the main process, the same in all local gateways)."""
-    gateways = [
-        int(each.name) for each in process_tree(node.pid) if b"local_gateway_process" in (each / "cmdline").read_bytes()
-    ]
+    gateways = _gateways(node)
     options = ["-n", *script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", node.url]
 

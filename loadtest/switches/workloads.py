@@ -534,6 +534,7 @@ WORKLOADS: dict[str, Workload] = {
     "shared_position": sql(
         "customer by key, at a local gateway", "SELECT * FROM customer WHERE id = {active}"
     )._replace(processes=2),
+    "direct_reads": sql("one order by its key, at a local gateway", _POINT_READ)._replace(processes=2),
     "waits_by_key": sql(
         "row by key at the leader, while a region 12 ms away updates other rows", "SELECT n FROM counters WHERE id = 1"
     )._replace(measure="latency"),

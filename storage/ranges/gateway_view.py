@@ -84,6 +84,7 @@ class GatewayView:
         cache_bytes: int = 64 << 20,
         timeout_seconds: float = 10,
         later: Callable[[Callable[[], None]], object] | None = None,
+        new_store: type[RemoteStore] = RemoteStore,
     ) -> None:
         self.router = Router(endpoint, timeout_seconds)
         self.disk_room = DiskRoom(self.router.loop.time)
@@ -96,7 +97,7 @@ class GatewayView:
             path,
             seed,
             later=later,
-            new_store=lambda database, commit_ts, *_: RemoteStore(database, commit_ts, self.router, cache_bytes),
+            new_store=lambda database, commit_ts, *_: new_store(database, commit_ts, self.router, cache_bytes),
             new_sizes=RemoteSizes,
         )
         self._store, self._sizes = cast(RemoteStore, self.view.store), cast(RemoteSizes, self.view.sizes)

@@ -149,7 +149,7 @@ class Eraser:
                 shutil.rmtree(self._directory / COLUMNS_NAME)
             if self._member is not None:
                 await self._step("erasing the base snapshot", self._member.retention.erase_base(before_us), before_us)
-            await self._step("checking for other copies", self._await_copies(), before_us)
+            await self._step("checking for other copies", self._await_copies(before_us), before_us)
             if any(erased_us(view) < before_us for view in self._views()):
                 return  # a copy has become a replica
             now_us = (
@@ -192,8 +192,10 @@ class Eraser:
         except CorruptData as error:
             self._journal.report_damage(view, error)
 
-    async def _await_copies(self) -> Step:
+    async def _await_copies(self, before_us: int) -> Step:
         """Wait until the directory has no checkpoints, damaged ranges or other copies of tables or of a journal."""
+        while self._journal.has_unerased_files(before_us):
+            yield "the main process to replace its files, and scans of them to end (an open cursor keeps them)"
         while True:
             found = await asyncio.to_thread(_directories_with_rows, self._directory)
             own = [view.path for view in self._views()] + [self._directory / name for name in _OWN_NAMES]

@@ -23,9 +23,12 @@ from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
 from journal.remote.messages import SQL_MEMBERS, TRANSACTION_ID
 from journal.remote.shares import EVERYTHING, KEYS
+from storage.direct.refresh import POLL_SECONDS, FileRefresher
+from storage.direct.store import DirectStore
 from storage.optimizations import ENABLED
 from storage.ranges.gateway_view import GatewayView
 from storage.ranges.remote_log import RemoteEventLog
+from storage.ranges.remote_store import RemoteStore
 from storage.view import Seed, StorageView
 
 RELEASE_SECONDS_MAX = 2.0
@@ -42,11 +45,18 @@ class GatewayClient(Client):
 
     def _open_view(self, path: Path, seed: Seed) -> StorageView:
         cache_bytes, timeout_seconds = self.config.limits.cache_bytes, self.config.ranges.storage_timeout_seconds
+        main = self.context.local_gateway.tables if self.context.local_gateway else None
         self.remote = GatewayView(
-            path, seed, self.endpoint, cache_bytes=cache_bytes, timeout_seconds=timeout_seconds, later=write_behind
+            path,
+            seed,
+            self.endpoint,
+            cache_bytes=cache_bytes,
+            timeout_seconds=timeout_seconds,
+            later=write_behind,
+            new_store=DirectStore if main is not None and ENABLED.direct_reads else RemoteStore,
         )
-        if (local_gateway := self.context.local_gateway) is not None and local_gateway.tables is not None:
-            self.remote.router.pin(one_range(local_gateway.tables, self.config.node.region))
+        if main is not None:
+            self.remote.router.pin(one_range(main, self.config.node.region))
         self.context.closing.callback(self.remote.close)
         return self.remote.view
 
@@ -57,7 +67,7 @@ class GatewayClient(Client):
             context.local_gateway is not None and context.local_gateway.tables is not None
         )  # its member is on the same host
         address = self.address if ENABLED.feed_relays and not is_local else None
-        client.want(KEYS if ENABLED.feed_shares else EVERYTHING)
+        client.want(KEYS if ENABLED.feed_shares and not isinstance(view.store, DirectStore) else EVERYTHING)
         client.subscribe(self.remote.apply, position, commit_ts=commit_ts, rows=False, address=address)
         self.log = RemoteEventLog(client)
         self.lease = NodeLease(
@@ -75,8 +85,22 @@ class GatewayClient(Client):
                 await asyncio.wait_for(self.lease.release(), RELEASE_SECONDS_MAX)
 
     def run(self) -> None:
-        """Start maintaining the system view."""
+        """Start maintaining the system view, and following the files of a local gateway's main process."""
         self.maintain_view(self.view)
+        if isinstance(store := self.view.store, DirectStore) and (setup := self.context.local_gateway):
+            self.context.spawn(FileRefresher(store, setup.view_path, self.config.limits.cache_bytes).run())
+            self._read_ahead(store)
+
+    def _read_ahead(self, store: DirectStore) -> None:
+        if store.read_ahead():
+            self.lifetime.in_background(partial(self._read_ahead, store))
+        else:
+            self.lifetime.later(POLL_SECONDS, partial(self._read_ahead, store))
+
+    def has_unerased_files(self, before_us: int) -> bool:
+        """Check whether this process has files of the main process open that may have history from before a time."""
+        store = self.view.store
+        return isinstance(store, DirectStore) and any(files.erased_us < before_us for files in store.open_files)
 
 
 class GatewaySql(SqlPart):

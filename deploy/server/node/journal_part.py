@@ -104,6 +104,10 @@ class JournalPart(ABC):
         """Replace a damaged view if the node can do so while it runs. Otherwise raise the error."""
         raise error
 
+    def has_unerased_files(self, before_us: int) -> bool:
+        """Check whether this process has files of another one open that may have history from before a time."""
+        return False
+
     @cached_property
     def versions(self) -> VersionLimit:
         """Return the disk's limit on old row versions."""

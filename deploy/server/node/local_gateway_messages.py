@@ -26,6 +26,7 @@ class Setup(NamedTuple):
         config: The settings of a stateless gateway that has the node's name and certificates.
         members: The journal's members, with the main process if it is one.
         tables: The main process if it has the tables, or None if storage nodes have them.
+        view_path: The directory of the storage view of the main process.
         socket_directory: The directory of the `LocalNetwork`, or None if the cluster's network is used.
         shared_file: The file of the `SharedMemory`.
         reserve_bytes: The free disk space at which the main process refuses writes.
@@ -38,6 +39,7 @@ class Setup(NamedTuple):
     config: Config
     members: list[Peer]
     tables: Peer | None
+    view_path: Path
     socket_directory: Path | None
     shared_file: Path
     reserve_bytes: int

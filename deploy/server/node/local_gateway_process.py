@@ -11,12 +11,13 @@ import sys
 import uvloop
 
 from deploy.server.monitoring.metrics import local_gateway_samples
-from deploy.server.node.exit_status import EXIT_FAILURE
+from deploy.server.node.exit_status import EXIT_FAILURE, EXIT_VIEW
 from deploy.server.node.local_gateway_messages import REPORT_SECONDS, Report, Setup, SharedMemory
 from deploy.server.node.process import prepare_process, tune_garbage_collection
 from deploy.server.node.server import Node
 from frontend.offload.channel import PICKLE, Channel
 from journal.errors import BorealError
+from storage.encoding.versions import DamagedView
 
 logger = logging.getLogger(__name__)
 
@@ -54,6 +55,8 @@ async def _run(setup: Setup, channel: Channel) -> int:
             await node.stop()
         for task in tasks:
             task.cancel()
+    if isinstance(node.fatal, DamagedView) and node.fatal.is_proven and f"view {setup.view_path}:" in str(node.fatal):
+        return EXIT_VIEW  # only the main process can have its storage view rebuilt
     return 0 if node.fatal is None else EXIT_FAILURE
 
 

@@ -1,7 +1,7 @@
 """The main process's side of `processes`: starts the local gateways, deals clients to them, and restarts them.
 
     clients ──▶ main process: listener ──socket──▶ local gateway 1 … N-1, each a stateless gateway
-                     │ its own sessions                 │ commits, read barriers, row locks, reads that miss the cache
+                     │ its own sessions                 │ commits, read barriers, row locks
                      ▼                                  │
                 journal and storage view ◀──────────────┘
 
@@ -32,6 +32,7 @@ from deploy.server.data_directory import LOCAL_GATEWAYS_NAME
 from deploy.server.monitoring.samples import Samples
 from deploy.server.node.client import Client
 from deploy.server.node.client_tls import certificate_files
+from deploy.server.node.exit_status import EXIT_VIEW
 from deploy.server.node.journal_part import JournalPart
 from deploy.server.node.local_gateway_messages import REPORT_SECONDS, Order, Report, Setup, SharedMemory, process_name
 from deploy.server.node.local_gateway_tables import WholeView
@@ -41,6 +42,7 @@ from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
 from journal.configuration import Peer
 from journal.errors import BorealError
+from storage.encoding.versions import DamagedView
 
 logger = logging.getLogger(__name__)
 
@@ -202,6 +204,8 @@ class LocalGateways:
         gateway.process, exited = None, asyncio.Event()
         process.kill(exited.set)
         await exited.wait()
+        if process.status == EXIT_VIEW:
+            self._context.fail(DamagedView(f"view {setup.view_path}: local gateway {gateway.number} found corruption"))
         ending = "has hung" if gateway.missed_count >= HUNG_REPORTS else f"has exited with status {process.status}"
         return time.monotonic() - (started_at or time.monotonic()), ending
 
@@ -240,6 +244,7 @@ class LocalGateways:
             config,
             members,
             main if node.has_all_tables else None,
+            self._sql.services.view.path,
             None if node.members else self._directory,
             self._shared_file,
             self._context.disk.reserve_bytes,

@@ -1,4 +1,4 @@
-"""The main process as the only storage node of its local gateways. It answers their reads from its own storage view."""
+"""The main process as the only storage node of its local gateways. It answers what they cannot read from its files."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from deploy.server.node.local_gateway_messages import SharedMemory
 from journal.configuration import Peer
 from journal.errors import NodeFatal
 from journal.event import Event
+from storage.direct.refresh import serve_flushes
 from storage.ranges.range_map import END_KEY, FIRST_KEY, KeyRange, RangeMap, RangeReplica, StorageNodeRecord
 from storage.ranges.read_server import ReadServer
 from storage.view import StorageView
@@ -44,6 +45,7 @@ class WholeView:
         self._applied(())
         journal.view.observers = (self._applied, *journal.view.observers)  # first, because others answer clients
         journal.context.closing.callback(ReadServer(journal.endpoint, self).close)
+        serve_flushes(journal.endpoint, self)
 
     def replica_for(self, key: bytes) -> StorageView:
         """Return the storage view, which has every key."""

@@ -4,7 +4,7 @@
     index    ask a member with a lease how far to read, with one request for all waiting reads
 
 A stateless gateway asks its member, which answers by one of these paths (`RemoteReads`). A local gateway of a
-single node asks only if it is behind its main process (`LocalGatewayReads`).
+single node only waits for its feed if it is behind its main process (`LocalGatewayReads`).
 """
 
 from __future__ import annotations
@@ -105,6 +105,15 @@ class LocalGatewayReads(RemoteReads):
     def waits(self) -> bool:
         """Check whether the main process has a commit that this one lacks. Hot path: once or twice per statement."""
         return self._view.frontier.position < self._position[0]
+
+    def barrier(self, done: BarrierDone, accept: Accept | None = None) -> None:
+        """Call `done` with None once this node has every commit acknowledged before this call, or else with 57P03."""
+        if (position := self._position[0]) > self._client.frontier.position:
+            self._client.await_position(
+                position, lambda verdict: done(None if verdict is None else read_error(verdict))
+            )
+        else:
+            super().barrier(done, accept)
 
 
 def _deliver(done: BarrierDone, verdict: Verdict | None) -> None:

@@ -1,0 +1,1 @@
+"""Reads of a storage view by the other processes of its host."""
