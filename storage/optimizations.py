@@ -211,6 +211,9 @@ class Switches:
             has reached the journal position that the main process keeps in shared memory.
         direct_reads: a local gateway reads the table files of its main process, and sends no message. It has all
             writes that the files lack in memory, so none of them belongs to a large transaction.
+        row_claims: a local gateway locks a row without a message, although other processes write its table. The node is
+            a single node, and shared memory shows that no other process has or awaits a lock that may conflict, and
+            that the local gateway has the commits of the earlier holders.
         waits_by_key: a statement waits only for those commits in flight between regions that write what it reads. They
             change no definitions, and the session has no open cursor.
         busy_queues: SKIP LOCKED asks for any of several rows without trying the first alone. The lock manager is in
@@ -337,6 +340,7 @@ class Switches:
     password_cache: bool = True
     shared_position: bool = True
     direct_reads: bool = True
+    row_claims: bool = True
     waits_by_key: bool = True
     busy_queues: bool = True
 

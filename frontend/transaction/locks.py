@@ -35,7 +35,7 @@ from typing import Protocol
 
 from frontend.errors import SqlError
 from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, CONFLICTS, ROW_EXCLUSIVE
-from journal.event import LockStrength, WriteKind
+from journal.event import RELATION_BYTES, LockStrength, WriteKind
 from storage.encoding.keys import TEMPORARY_KEYS
 
 LOOK, KEY_SHARE, SHARE, NO_KEY_UPDATE, UPDATE = range(5)
@@ -73,6 +73,8 @@ LOCKS_MAX = 50_000
 
 A concurrent insert of an unlocked key is detected at COMMIT instead.
 """
+
+_FEW_KEYS = 100  # Locking this many one by one costs less than ending a joint lease.
 
 LockKey = bytes | int
 """The target of a lock: a storage key or a relation OID."""
@@ -168,6 +170,7 @@ class LockTable:
         leased_rows: The storage IDs whose row locks another node grants (`frontend.transaction.lock_leases`).
         recall: Set while other nodes have leases. Returns once all locks that may conflict with the given key and
             strength are in this table. It may suspend the caller, and raises `MustRetry` if it cannot.
+            One of `leased_rows` as the key ends that lease.
         held: The exclusive holder of each key.
         shares: The shared holders of each key, with their strengths.
         table_modes: The other locks on each relation, as an ordered set of (holder, mode).
@@ -576,7 +579,7 @@ def strength_of(holder: LockOwner, key: LockKey) -> int:
     return max(STRENGTH_OF_KIND[written[1]], NO_KEY_UPDATE)
 
 
-def keys_needing_locks(entries: Mapping[bytes, tuple[bytes, int]]) -> Iterable[bytes]:
+def keys_needing_locks(entries: Mapping[bytes, tuple[bytes, int]]) -> list[bytes]:
     """Return the keys among these writes that need a lock."""
     strengths = STRENGTH_OF_KIND
     return [key for key, (_, kind) in entries.items() if strengths[kind] and key < TEMPORARY_KEYS]
@@ -587,7 +590,11 @@ def lock_new_keys(lock_manager: LockTable, transaction: LockOwner, entries: dict
     keys = keys_needing_locks(entries)
     lock_manager = lock_manager.for_new_keys(keys)
     while (leased := lock_manager.leased_rows) and (key := next((one for one in keys if one.startswith(leased)), b"")):
-        lock_manager.probe(key, transaction, UPDATE)
+        if len(keys) <= _FEW_KEYS and len(transaction.writes) < LOCKS_MAX:
+            for key in keys:
+                lock_manager.require(key, transaction, UPDATE)
+            return
+        lock_manager.probe(key[:RELATION_BYTES], transaction, UPDATE)
     if lock_manager.is_remote:
         if len(transaction.writes) >= LOCKS_MAX:
             for key in keys:

@@ -42,6 +42,7 @@ from frontend.transaction.locks import (
     Waiter,
     strength_of,
 )
+from frontend.transaction.row_claims import REPORTED, Reported
 from journal.channel import Kind
 from storage.catalog.objects import is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
@@ -73,6 +74,8 @@ class Take(msgspec.Struct, array_like=True):
         owner: Identifies the transaction among those of the sending node.
         process_id, database, txid: What pg_locks shows for it. A background job has the process ID 0.
         wants_leases: Whether the sending node can use lock leases.
+        claimant: The `RowClaims.number` of the sending node, or 0 if it cannot use joint leases.
+        is_report: Whether the transaction has these locks already, so that the message must not wait for others.
     """
 
     owner: int
@@ -81,6 +84,8 @@ class Take(msgspec.Struct, array_like=True):
     txid: int
     requests: list[Request]
     wants_leases: bool = False
+    claimant: int = 0
+    is_report: bool = False
 
 
 class Answer(msgspec.Struct, array_like=True):
@@ -157,7 +162,7 @@ class RemoteLocks(LockTable):
 
     __slots__ = (
         "_asked", "_asked_strong", "_frontier", "_has_ended", "_is_known", "_leases", "_link", "_locked", "_modes",
-        "_node_locks", "_open", "_owner", "_pending", "_requester", "_strengthened", "_unreported",
+        "_node_locks", "_open", "_owner", "_pending", "_requester", "_strengthened", "_unreported", "claimed",
     )  # fmt: skip
 
     def __init__(
@@ -168,6 +173,7 @@ class RemoteLocks(LockTable):
         self.ask_node = self.recall = None
         self.is_remote = self.is_partial = True
         self.leased_rows = ()
+        self.claimed: set[int] = set()  # its words of `RowClaims`
         self._leases = leases
         self._link = leases.link
         self._frontier = frontier
@@ -280,7 +286,7 @@ class RemoteLocks(LockTable):
             if not (has_new or is_large):
                 if not self._link.is_closed:
                     self._report_for(requests)
-                    self._link.send(TAKE, self._message(transaction, requests))
+                    self._link.send(TAKE, self._message(transaction, requests, is_report=True))
                 self._record(transaction, requests)
                 continue
             counts: list[int] = []
@@ -320,9 +326,12 @@ class RemoteLocks(LockTable):
             return request & STRENGTH_MASK > self._modes[key] & STRENGTH_MASK
         return not 0 < request & STRENGTH_MASK <= self.shares.get(key, {}).get(transaction, 0)
 
-    def _message(self, transaction: LockOwner, requests: list[Request]) -> Take:
+    def _message(self, transaction: LockOwner, requests: list[Request], *, is_report: bool = False) -> Take:
         process_id, database, _ = self._requester
-        return Take(self._owner, process_id, database, transaction.txid, requests, ENABLED.lock_leases)
+        claimant = claims.number if (claims := self._leases.claims) else 0
+        return Take(
+            self._owner, process_id, database, transaction.txid, requests, ENABLED.lock_leases, claimant, is_report
+        )
 
     def _request(self, transaction: LockOwner, requests: list[Request], done: Callable[[int], object]) -> None:
         """Send requests, record the granted ones, and call `done` with their number from the event loop."""
@@ -394,11 +403,14 @@ class RemoteLocks(LockTable):
         leases = self._leases
         if not leases.allow(self, requests, self._frontier.snapshot):
             return False
-        if taken := [each for each in requests if not each[1] & PROBE and each[1] & STRENGTH_MASK != LOOK]:
+        taken = [each for each in requests if not each[1] & PROBE and each[1] & STRENGTH_MASK != LOOK]
+        if not leases.claim(self, requests, taken, self._frontier.snapshot):
+            return False
+        if taken:
             if self._unreported is not None and len(self._unreported.requests) + len(taken) > REQUESTS_MAX:
                 self.report()
             if self._unreported is None:
-                self._unreported = self._message(transaction, taken)
+                self._unreported = self._message(transaction, taken, is_report=True)
                 leases.users[self] = leases.unreported[self] = None
             else:
                 self._unreported.txid = transaction.txid
@@ -479,6 +491,12 @@ class RemoteLocks(LockTable):
             self._forget_unreported()
         if self._is_known:
             self._link.send(RELEASE, Release(self._owner, kept_count, snapshot, list(weakened)))
+        if self.claimed and not kept_count and (claims := self._leases.claims):
+            words, self.claimed = self.claimed, set()
+            if self._is_known:  # Otherwise the manager could get the next holder's report before this release.
+                self._link.request(REPORTED, Reported([]), lambda _: claims.release(words, self._frontier.snapshot))
+            else:
+                claims.release(words, self._frontier.snapshot)
 
     def grant_after_downgrade(self, transaction: LockOwner) -> None:
         """Tell the manager of the locks that the transaction holds at a lower strength after ROLLBACK TO."""

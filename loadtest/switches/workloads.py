@@ -140,6 +140,11 @@ def _load_rows(side: Side, chance: Random) -> None:
             session.execute("INSERT INTO loaded VALUES (%s, %s)", (number, f"row {number}"))
 
 
+def _load_at_both(side: Side, chance: Random) -> None:
+    _load_rows(side, chance)
+    side.sessions[True].execute("INSERT INTO loaded SELECT max(id) + 1 FROM loaded")
+
+
 def _application(query: Query) -> Workload:
     return Workload(
         f"{query.mapper}: {query.name}", lambda side, _: side.session(query).execute(query.text.encode(), query.values)
@@ -535,6 +540,9 @@ WORKLOADS: dict[str, Workload] = {
         "customer by key, at a local gateway", "SELECT * FROM customer WHERE id = {active}"
     )._replace(processes=2),
     "direct_reads": sql("one order by its key, at a local gateway", _POINT_READ)._replace(processes=2),
+    "row_claims": Workload(
+        "100 inserts at a local gateway, and one at the main process", _load_at_both, _LOADED, processes=2
+    ),
     "waits_by_key": sql(
         "row by key at the leader, while a region 12 ms away updates other rows", "SELECT n FROM counters WHERE id = 1"
     )._replace(measure="latency"),

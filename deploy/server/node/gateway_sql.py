@@ -19,6 +19,7 @@ from frontend.services.backend import Backend
 from frontend.services.node_leases import NodeLease, gateways_in, gateways_outside
 from frontend.services.region import Region
 from frontend.stream.tail import JournalTailer
+from frontend.transaction.row_claims import RowClaims
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
 from journal.remote.messages import SQL_MEMBERS, TRANSACTION_ID
@@ -138,6 +139,8 @@ class GatewaySql(SqlPart):
             monotonic=clock.monotonic,
         )
         super().__init__(part, backend, lease.ids, limits, has_tls=has_tls)
+        if local_gateway is not None and local_gateway.socket_directory is not None:
+            self.services.region_locks.use_claims(RowClaims(local_gateway.claims_file, local_gateway.number))
 
     @property
     def waiting_for(self) -> str:

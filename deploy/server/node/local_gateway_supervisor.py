@@ -1,7 +1,7 @@
 """The main process's side of `processes`: starts the local gateways, deals clients to them, and restarts them.
 
     clients ──▶ main process: listener ──socket──▶ local gateway 1 … N-1, each a stateless gateway
-                     │ its own sessions                 │ commits, read barriers, row locks
+                     │ its own sessions                 │ commits, contended row locks
                      ▼                                  │
                 journal and storage view ◀──────────────┘
 
@@ -22,6 +22,7 @@ import signal
 import socket
 import time
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -40,6 +41,7 @@ from deploy.server.node.member import Member
 from deploy.server.node.sql_part import SqlPart
 from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
+from frontend.transaction.row_claims import RowClaims
 from journal.configuration import Peer
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
@@ -111,15 +113,31 @@ class LocalGateways:
         self._tasks: list[asyncio.Task[None]] = []
         self._ended_counters: Counter[tuple[str, ...]] = Counter()
         self._is_stopping = False
-        descriptor = os.memfd_create("local gateways")
-        context.closing.callback(os.close, descriptor)
-        os.ftruncate(descriptor, SharedMemory.size_bytes(count))
-        self._shared_file = Path(f"/proc/{os.getpid()}/fd/{descriptor}")
+        self._claims_file = self._new_memory(RowClaims.size_bytes(count))
+        self._claims = RowClaims(self._claims_file, 0)
+        context.closing.callback(self._claims.close)
+        if not context.config.node.members:
+            sql.services.region_locks.use_claims(self._claims)
+            sql.services.region_locks.after_commits = lambda callback: context.spawn(self._after_commits(callback))
+        self._shared_file = self._new_memory(SharedMemory.size_bytes(count))
         self._shared = SharedMemory(self._shared_file)
         self._listener.share_count = partial(self._shared.share, 0)
         self._listener.hand_over = self._hand_over
         if context.config.node.has_all_tables:
             WholeView(journal, self._shared)
+
+    def _new_memory(self, size_bytes: int) -> Path:
+        descriptor = os.memfd_create("local gateways")
+        self._context.closing.callback(os.close, descriptor)
+        os.ftruncate(descriptor, size_bytes)
+        return Path(f"/proc/{os.getpid()}/fd/{descriptor}")
+
+    async def _after_commits(self, callback: Callable[[], None]) -> None:
+        """Wait for the last commits of a local gateway that has died. The next holders of its locks would conflict."""
+        assert isinstance(self._journal, Member)
+        if not self._is_stopping:
+            await self._journal.replica.commit_nothing()
+        callback()
 
     # ── starting and stopping ──────────────────────────────────────────────────────────────────────────────────────
 
@@ -175,6 +193,7 @@ class LocalGateways:
             self._retire(gateway)
             name = process_name(self._journal.name, gateway.number)
             await self._journal.revoke_leases(name.__eq__)  # which frees its advisory locks and replication slots
+            self._claims.clear(gateway.number, self._sql.services.view.snapshot)
             if self._is_stopping:
                 return
             if served_seconds > HEALTHY_SECONDS:
@@ -247,6 +266,7 @@ class LocalGateways:
             self._sql.services.view.path,
             None if node.members else self._directory,
             self._shared_file,
+            self._claims_file,
             self._context.disk.reserve_bytes,
             self._sql.services.started_us,
             self._sql.services.backend.node_id,

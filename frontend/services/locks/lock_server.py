@@ -165,13 +165,18 @@ class Peer(Generic[_Link]):
 
 
 class LockServer(ABC, Generic[_Link, _Message]):
-    """Queues the messages of other nodes, and grants their requests in `table`."""
+    """Queues the messages of other nodes, and grants their requests in `table`.
+
+    Attributes:
+        after_commits: Calls back when the commits that a lost node has proposed are decided, where that is known.
+    """
 
     def __init__(
         self, region: Region, table: LockTable, frontier: ViewFrontier, monotonic: Callable[[], float]
     ) -> None:
         self.table = table
         self.frontier = frontier
+        self.after_commits: Callable[[Callable[[], None]], object] = lambda callback: callback()
         self._region = region
         self._monotonic = monotonic
         self._peers: dict[_Link, Peer[_Link]] = {}
@@ -279,7 +284,9 @@ class LockServer(ABC, Generic[_Link, _Message]):
         peer.queue.clear()
         self._forget_requests(peer)
         # A node that has drained closes its links right after its last commits, which the next holders must see.
-        self.frontier.when_applied(snapshot, lambda: self._release_peer(self._peers.pop(link)))
+        self.after_commits(
+            partial(self.frontier.when_applied, snapshot, lambda: self._release_peer(self._peers.pop(link)))
+        )
 
     def _forget_requests(self, peer: Peer[_Link]) -> None:
         for owner in list(peer.owners.values()):

@@ -32,13 +32,14 @@ from frontend.transaction.remote_locks import (
     Requester,
     Take,
 )
+from frontend.transaction.row_claims import REPORT, REPORTED, Reported, RowClaims
 from journal.channel import Channel, Reply
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from storage.view import StorageView
 
-_Message = Take | Release | Leases
+_Message = Take | Release | Leases | Reported
 
 
 class RegionLocks(LockServer[Channel, _Message]):
@@ -62,6 +63,12 @@ class RegionLocks(LockServer[Channel, _Message]):
         region.serve(RETURN, self._on_message)
         region.serve(GRANT, self._on_grant)
         region.serve(RECALL, self._on_recall)
+        region.serve(REPORT, lambda link, words, reply: self._leases_from(link).report_claimed(words))
+        region.serve(REPORTED, self._on_message)
+
+    def use_claims(self, claims: RowClaims) -> None:
+        """Allow joint leases. Call this in each process of a single node, before a local gateway takes any lock."""
+        self._granted.claims = claims
 
     def table_for(self, requester: Requester) -> LockTable:
         """Return the lock table for a transaction that begins now."""
@@ -74,6 +81,7 @@ class RegionLocks(LockServer[Channel, _Message]):
         """End the waits for snapshots that have timed out, and return unused leases. Call this once a second."""
         self.frontier.check()
         self._granted.forget_old_demands()
+        self._granted.sweep(self.frontier.snapshot)
         self._held = {link: leases for link, leases in self._held.items() if not link.is_closed}
         for leases in self._held.values():
             leases.return_unused(self.frontier.snapshot)
@@ -88,7 +96,7 @@ class RegionLocks(LockServer[Channel, _Message]):
     def _leases_from(self, link: Channel) -> HeldLeases:
         leases = self._held.get(link)
         if leases is None:
-            leases = self._held[link] = HeldLeases(link)
+            leases = self._held[link] = HeldLeases(link, self._granted.claims)
         return leases
 
     def _on_grant(self, link: Channel, granted: Leases, reply: Reply) -> None:
@@ -99,7 +107,7 @@ class RegionLocks(LockServer[Channel, _Message]):
 
     # ── serving other nodes ────────────────────────────────────────────────────────────────────────────────────────
 
-    def _keys_in(self, peer: Peer[Channel], message: _Message) -> int:
+    def _keys_in(self, peer: Peer[Channel], message: Take | Release | Leases) -> int:
         if isinstance(message, Leases):
             return len(message.scopes)
         if isinstance(message, Take):
@@ -108,13 +116,17 @@ class RegionLocks(LockServer[Channel, _Message]):
         return 0 if owner is None else len(owner.locked_keys) - message.kept_count + len(message.weakened)
 
     def _handle(self, peer: Peer[Channel], message: _Message, reply: Reply) -> int:
+        if isinstance(message, Reported):
+            self._granted.note_reported(peer.link, message.words)
+            reply(None)
+            return len(message.words)
         key_count = self._keys_in(peer, message)
         if isinstance(message, Leases):
             self._granted.end(peer.link, message.scopes)
             return key_count
         self._set_aside.pop((peer.link, message.owner), None)
         owner = peer.owners.get(message.owner)
-        if isinstance(message, Take) and self._granted.recall(peer.link, message.requests):
+        if isinstance(message, Take) and self._granted.recall(peer.link, message.requests, is_report=message.is_report):
             self._set_aside[peer.link, message.owner] = message
             self._granted.returned.callbacks.append(partial(self._handle_again, peer, message, reply))
         elif isinstance(message, Take):
@@ -136,6 +148,8 @@ class RegionLocks(LockServer[Channel, _Message]):
 
     def _grant_leases(self, peer: Peer[Channel], message: Take) -> None:
         """Count the message, and grant the leases that are due, once its locks are in the table."""
+        if message.claimant and ENABLED.row_claims:
+            self._granted.claimants[peer.link] = message.claimant
         due = self._granted.note_requests(peer.link, message.requests)
         if due and message.wants_leases and ENABLED.lock_leases:
             self._granted.grant(peer.link, due, set(peer.owners.values()), self.frontier.snapshot)

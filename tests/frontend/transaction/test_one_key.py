@@ -14,12 +14,14 @@ import zlib
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack
+from random import Random
 from typing import Any
 
 import psycopg
 import pytest
 from psycopg import pq
 
+from tests.deploy.server.node.test_local_gateways import sessions
 from tests.frontend.transaction.one_key import (
     SCHEMAS,
     STEPS,
@@ -44,12 +46,18 @@ SPACING = 4
 """The distance between the IDs of successive cases."""
 
 
-@pytest.fixture(scope="module", params=["one node", "two regions"])
+@pytest.fixture(
+    scope="module", params=["one node", "two regions", pytest.param("local gateways", marks=pytest.mark.slow)]
+)
 def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
     """Yield nodes, and verify their indexes and constraints afterward."""
     with ExitStack() as stack:
         if request.param == "one node":
             started = [stack.enter_context(Server())]
+        elif request.param == "local gateways":
+            started = [Server(workers="3")]
+            started[0].module = "tests.joint_leases"
+            stack.enter_context(started[0])
         else:
             started = stack.enter_context(region(2, is_split=True, module="tests.unlinked_regions"))
         yield started
@@ -173,9 +181,12 @@ def test_outcomes_are_those_that_the_level_allows(nodes: list[Server], name: str
     with nodes[0].connect() as connection:
         connection.execute(f'CREATE DATABASE "{name}{part}"')
     with ExitStack() as stack:
-        monitor, here, there = [
-            stack.enter_context(nodes[place].connect(dbname=f"{name}{part}")) for place in (0, 0, -1)
-        ]
+        if nodes[0].module == "tests.joint_leases":
+            each = stack.enter_context(sessions(nodes[0], dbname=f"{name}{part}"))
+            Random(f"{name}{part}").shuffle(each)
+        else:
+            each = [stack.enter_context(nodes[place].connect(dbname=f"{name}{part}")) for place in (0, 0, -1)]
+        monitor, here, there = each
         create(monitor, schema, [zero + 1 for zero, case in chosen.items() if case.exists])
         for zero, case in chosen.items():
             a, b = Session(here, schema, zero, case.a), Session(there, schema, zero, case.b)

@@ -1,22 +1,37 @@
 """Local gateways work without asking their main process, and give the same results.
 
-Method: real nodes. A statement that ends while the main process is stopped cannot have waited for it.
+Method: real nodes. A statement that ends while the main process is stopped cannot have waited for it. PostgreSQL
+judges interleavings, and `tests.checker` a history during which a local gateway is killed.
 """
 
 from __future__ import annotations
 
+import asyncio
+import math
 import os
 import signal
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
+from random import Random
 
 import pytest
 from psycopg import errors
 
 from deploy.server.node.exit_status import EXIT_VIEW
+from deploy.server.sandbox.local_cluster import NodePlace
 from frontend.offload.offloadable import TEXT_HERE_MAX
+from tests.checker.anomalies import check
+from tests.cluster.chaos.clients import SCHEMA, KeyedClient, Keys
+from tests.cluster.chaos.judgement import read_all
+from tests.cluster.chaos.recorder import Recorder
+from tests.cluster.chaos.sessions import PsycopgSession
+from tests.compat.test_interleavings import cases, transcript
 from tests.deploy.server.node.test_local_gateways import eventually, sessions, value, workers_of
+from tests.oracle import Oracle
 from tests.server import Server
+from tests.tiers import FUZZ
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -78,3 +93,79 @@ def test_corruption_that_a_local_gateway_finds_stops_the_node() -> None:
         assert node.process is not None
         assert node.process.wait() == EXIT_VIEW
         assert "local gateway 1 found corruption" in node.log.read_text()
+
+
+@contextmanager
+def joint_node(off: str = "") -> Iterator[Server]:
+    started = Server(workers="3", optimizations_off=off)
+    started.module = "tests.joint_leases"
+    with started:
+        yield started
+        assert "Traceback" not in started.log.read_text()
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Server]:
+    with joint_node() as started:
+        yield started
+
+
+@pytest.mark.parametrize("off", ["", pytest.param("row_claims", marks=pytest.mark.release)])
+def test_row_claims(node: Server, off: str) -> None:
+    add = "UPDATE claimed SET n = n + 1 WHERE id = %s"
+    with joint_node(off) if off else nullcontext(node) as node, sessions(node) as each, ThreadPoolExecutor() as pool:
+        main, first, second = each
+        main.execute("CREATE TABLE claimed (id int PRIMARY KEY, n int)")
+        main.execute("INSERT INTO claimed SELECT generate_series(0, 2), 0")
+        for one in (first, second):
+            one.execute(add, [0])
+        for number in (1, 2):
+            each[number].execute(f"BEGIN; SELECT n FROM claimed WHERE id = {number}".encode())
+        with nullcontext() if off else stopped(node.pid):
+            first.execute(add, [1])
+            second.execute(add, [2])
+        waits = []
+        for one in (first, main):
+            waits.append(pool.submit(value, one, f"{add} RETURNING n", 2))
+            while not value(second, "SELECT pg_blocking_pids(%s)", one.info.backend_pid):
+                assert not waits[-1].done()
+        with pytest.raises(errors.DeadlockDetected):
+            second.execute(add, [1])
+        second.execute("ROLLBACK")
+        assert waits[0].result() == 1
+        first.execute("COMMIT")
+        assert waits[1].result() == 2
+
+
+@pytest.mark.fuzz
+@pytest.mark.parametrize("steps", list(cases()) if FUZZ else list(cases())[2::12])
+def test_interleaving(node: Server, oracle: Oracle, steps: list[tuple[int, str]]) -> None:
+    assert transcript([node.dsn] * 3, steps) == transcript([oracle.dsn], steps)
+
+
+@pytest.mark.fuzz
+def test_history_with_a_killed_local_gateway(node: Server) -> None:
+    recorder, keys, count = Recorder(), Keys(math.inf, time.monotonic), 3000 if FUZZ else 300
+    places, victims = [NodePlace("node", "", False, node.port, node.port, node.port)], workers_of(node)[:1]
+
+    def going() -> bool:
+        if victims and len(recorder.keyed) > count * 2 // 3:
+            victims.pop().kill()
+        return len(recorder.keyed) < count
+
+    async def run() -> None:
+        clients = [
+            KeyedClient(name, places, PsycopgSession.open, recorder, 0.001, Random(name), going) for name in "abcdef"
+        ]
+        for client in clients:
+            client.keys = keys
+        await asyncio.gather(*[client.run() for client in clients])
+
+    with node.connect() as connection:
+        connection.execute(";".join(SCHEMA).encode())
+    asyncio.run(run())
+    with node.connect() as connection:
+        connection.execute("SELECT FROM list FOR UPDATE; SELECT FROM register FOR UPDATE")  # no lock is left
+        read_all(connection, "end", recorder, keys.newest)
+    assert not recorder.surprises
+    assert (report := check(recorder.keyed)).ok, str(report)
