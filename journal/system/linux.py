@@ -427,3 +427,16 @@ class KernelSynchronizer:
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code))
         return result
+
+
+def usable_cores(root: Path = Path("/")) -> float:
+    """Return the cores that this process may use, within the quotas of its cgroups, or 0 if those are unknown."""
+    groups = root / "sys/fs/cgroup"
+    if not (groups / "cgroup.controllers").exists():
+        return 0
+    own = Path(_read(root / "proc/self/cgroup").rpartition("::/")[2].strip())
+    files = [groups / each / "cpu.max" for each in (own, *own.parents)]
+    limits = [file.read_text().split() for file in files if file.exists()]
+    return min(
+        [len(os.sched_getaffinity(0)), *[int(quota) / int(period) for quota, period in limits if quota != "max"]]
+    )

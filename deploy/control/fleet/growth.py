@@ -161,6 +161,8 @@ class Growth:
             {name: sum(load.busy for load in loads.values()) for name, loads in self._loads.by_host.items()},
             Counter(node.host for node in extras if (node.slot.role, node.state) == ("storage", "joining")),
             self._loads.of,
+            {name: presence.cores for name, presence in links.present.items()},
+            Counter(node.host for node in extras if node.slot.role == "storage"),
         )
 
     async def _scale(self, old: Placement, load: NodeLoad) -> None:

@@ -66,6 +66,7 @@ from journal.channel import Kind
 from journal.environment import Network
 from journal.errors import HistoryDiffers
 from journal.runtime.host import SystemNetwork
+from journal.system.linux import usable_cores
 
 logger = logging.getLogger(__name__)
 
@@ -121,7 +122,9 @@ class FleetHost:
         ensure_host_key(settings.directory, own.name, state)
         trust, tasks = Trust(settings.directory, state), Tasks()
         self._tasks = tasks
-        presence = Presence(own.name, (own.address, own.port), shared_settings(settings), state.version)
+        presence = Presence(
+            own.name, (own.address, own.port), shared_settings(settings), state.version, cores=usable_cores()
+        )
         links = self._links = Links(presence, trust.contexts, tasks, _network(settings, tasks), trust.refusal)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
         self.tables: Tables = control

@@ -62,6 +62,7 @@ class Presence(msgspec.Struct, frozen=True):
         reserve_bytes: The free disk space at which its tenants' writes stop.
         total_bytes: The size of its disk, or 0 if unknown.
         evicted: The placement whose member should move away because the disk is filling, or "".
+        cores: How many CPU cores it may use, or 0 if unknown.
     """
 
     name: str
@@ -84,6 +85,7 @@ class Presence(msgspec.Struct, frozen=True):
     crashing: frozenset[str] = frozenset()
     total_bytes: int = 0
     evicted: str = ""
+    cores: float = 0
 
     @property
     def has_space(self) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from statistics import fmean
 
 from msgspec.structs import replace
@@ -39,6 +39,7 @@ class Conditions:
 
     Attributes:
         busy, build_counts: By host, the sum of `NodeLoad.busy`, and the number of joining storage nodes.
+        cores, storage_counts: By host, `Presence.cores`, and the number of storage nodes.
     """
 
     now: float
@@ -46,6 +47,12 @@ class Conditions:
     busy: Mapping[str, float]
     build_counts: Mapping[str, int]
     load_of: Callable[[Node], NodeLoad]
+    cores: Mapping[str, float] = field(default_factory=dict)
+    storage_counts: Mapping[str, int] = field(default_factory=dict)
+
+    def has_free_core(self, host: str) -> bool:
+        """Check whether a core is idle. The host's own process and storage nodes report no load, and count as busy."""
+        return self.cores.get(host, 0) - self.busy.get(host, 0) - self.storage_counts.get(host, 0) - 1 >= 1
 
 
 def storage_count(settings: ServiceSettings, size_bytes: float, full_bytes_max: float) -> int:
@@ -132,7 +139,8 @@ class Scaler:
             hosts = set(self._hosts(fleet.capacity.disks)) - {node.host for node in gateways}
             self._add("gateway", sorted(hosts.intersection(fleet.capacity.open) or hosts))
         elif len(gateways) > count_max or (len(gateways) > count_min and may_shrink):
-            node = min(reversed(gateways), key=lambda each: fleet.load_of(each).is_ready)
+            used = [node.host for node in gateways]  # those that remain should be on different hosts
+            node = min(reversed(gateways), key=lambda each: (fleet.load_of(each).is_ready, -used.count(each.host)))
             self._change(node, replace(node, state="leaving"))
         elif must_grow and len(gateways) < count_max:
             self._add_gateway(member.storage)
@@ -235,7 +243,11 @@ class Scaler:
         if leaving := [node for node in self._nodes("gateway", ("leaving",)) if node.host in hosts]:
             self._change(leaving[0], replace(leaving[0], state="member"))
         elif len(self._nodes("gateway")) < self._settings.gateways_max:
-            self._add("gateway", hosts)
+            serving = self._nodes("gateway") + (self._nodes("full") if self._placement.layout == "full" else [])
+            used = {node.host for node in serving if self._fleet.has_free_core(node.host)}
+            if self._placement.layout != "full" and len(self._zones(serving)) < GATEWAYS_MIN:
+                used = set()  # surviving the loss of a zone comes first
+            self._add("gateway", sorted(used.intersection(hosts)) or hosts)
 
     def _add(self, role: Role, hosts: Collection[str]) -> None:
         """Add a node on the best of these hosts, if there is any."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +14,7 @@ from deploy.control.fleet.scaling import BUILDS_MAX, Conditions, Scaler, session
 from deploy.control.fleet.state import Node, Placement, Slot
 from deploy.control.service.channel import NodeLoad, Shed, StorageState
 from deploy.control.service.settings import ServiceSettings
+from journal.system.linux import usable_cores
 from tests.deploy.control.fleet.test_placement import HOSTS
 
 SLOT = Slot("e", "full", "shop")
@@ -27,6 +30,7 @@ class Region:
         self.now = self.cores = self.size_bytes = self.staying_count = self.build_count = 0
         self.client_count, self.free_bytes, self.uses_columns, self.is_built = 10, 1000 * GIB, False, True
         self.unwanted, self.silent = set[str](), set[str]()
+        self.host_cores: dict[str, float] = {}
 
     def nodes(self, role: str) -> list[Node]:
         return [node for node in self.placement.extras if node.slot.role == role]
@@ -47,7 +51,9 @@ class Region:
                 node.name: StorageState(int(node.state != "leaving"), is_complete=self.is_built and node.host in up)
                 for node in self.nodes("storage")
             }
-            fleet = Conditions(self.now, capacity, {}, dict.fromkeys(HOSTS, self.build_count), self.load_of)
+            busy = Counter(node.host for node in (*self.placement.nodes, *self.nodes("gateway")) if self.host_cores)
+            builds = dict.fromkeys(HOSTS, self.build_count)
+            fleet = Conditions(self.now, capacity, busy, builds, self.load_of, self.host_cores)
             member = NodeLoad(size_bytes=self.size_bytes, storage=storage)
             self.placement = self.scaler.step(self.placement, member, fleet)
             assert all(HOSTS[node.host].region == "e" for node in self.placement.extras)
@@ -71,6 +77,26 @@ def test_gateways_follow_the_load_and_wait_for_their_sessions() -> None:
     assert region.run(cores=0, staying_count=0) == (0, 0)
     assert region.run(cores=100) == (4, 2)
     assert region.run(client_count=0) == (0, 0)  # only the hosts are overloaded
+
+
+def test_gateways_take_the_free_cores_of_a_host_before_another_host() -> None:
+    region = Region()
+    region.run(cores=100, host_cores=dict.fromkeys(HOSTS, 4))
+    hosts = [node.host for node in region.nodes("gateway")]
+    assert hosts[0] == hosts[1] == "ea1" != hosts[2] == hosts[3]
+
+
+def test_the_quota_of_any_enclosing_cgroup_limits_the_cores(tmp_path: Path) -> None:
+    assert usable_cores(tmp_path) == 0
+    for name, text in {
+        "proc/self/cgroup": "0::/slice/unit\n",
+        "sys/fs/cgroup/cgroup.controllers": "cpu\n",
+        "sys/fs/cgroup/slice/cpu.max": "50000 100000\n",
+        "sys/fs/cgroup/slice/unit/cpu.max": "max 100000\n",
+    }.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert usable_cores(tmp_path) == 0.5
 
 
 def test_storage_nodes_follow_the_size() -> None:
