@@ -70,7 +70,7 @@ class LeaseTable:
         self.claims: RowClaims | None = None
         self.claimants: dict[Channel, int] = {}
         self._joint: set[Scope] = set()
-        self._claimed: dict[int, dict[Channel, bool]] = {}  # by word: the nodes that were asked, and if they reported
+        self._claimed: dict[int, dict[Channel, bool]] = {}  # by word and node: whether all its locks are known
         self._table = table
         self._monotonic = monotonic
         self._holders: dict[Scope, list[Channel]] = {}
@@ -162,18 +162,19 @@ class LeaseTable:
     def _lacks_reports(self, link: Channel | None, words: set[int]) -> bool:
         """Ask for the locks that may conflict with claimed words, and return whether any have yet to be reported.
 
-        A node that has reported them sees the claim, and so grants no others.
+        A node that had none, or has reported them, sees the claim and grants no others. Its later attempts must not
+        count, because a session that was just refused joins the queue where it cannot wait for a report.
         """
         assert self.claims is not None
         is_lacking = False
         for other, number in self.claimants.items():
             asked = []
             for word in words if other is not link else ():
-                if self.claims.conflicts(number, word) and not self._claimed[word].get(other):
-                    is_lacking = True
-                    if other not in self._claimed[word]:
-                        self._claimed[word][other] = False
-                        asked.append(word)
+                is_known = self._claimed[word].get(other)
+                if is_known is None:
+                    is_known = self._claimed[word][other] = not self.claims.conflicts(number, word)
+                    asked += [] if is_known else [word]
+                is_lacking |= not is_known
             if asked:
                 other.send(REPORT, asked)
         return is_lacking

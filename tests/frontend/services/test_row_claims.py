@@ -22,8 +22,9 @@ from frontend.services.locks.lock_server import RemoteOwner
 from frontend.services.locks.region_locks import RegionLocks
 from frontend.transaction.locks import EXCLUDING_SUM, KEY_SHARE, UPDATE, LockConflict, LockTable
 from frontend.transaction.remote_locks import Requester
-from frontend.transaction.row_claims import RowClaims
+from frontend.transaction.row_claims import RowClaims, words_of
 from journal.channel import Kind
+from tests.joint_leases import ALWAYS_JOINT
 from tests.tiers import seeds
 
 ROWS = [b"data\0\0" + str(number * 7919).encode() for number in range(20)]
@@ -147,3 +148,17 @@ def test_random_schedules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed:
     asyncio.run(node.run())
     assert node.seen["without a message"] > 100
     assert node.seen["waits"] > 10
+
+
+def test_an_attempt_after_the_claim_of_the_manager_needs_no_report(tmp_path: Path) -> None:
+    node = Node(tmp_path / "claims", 0)
+    leases, gateway, requests = node.main.locks._granted, node.gateways[0], [(ROWS[0], UPDATE)]
+    link: Any = gateway.link.other
+    leases.claimants[link] = 1
+    with ALWAYS_JOINT:
+        leases.note_requests(link, requests)
+        leases.grant(link, [b"data"], (), 1)
+    assert not leases.recall(None, requests)
+    gateway.claims.claim([*words_of(ROWS[0], UPDATE), *words_of(ROWS[1], UPDATE)])
+    assert not leases.recall(None, requests)
+    assert leases.recall(None, [(ROWS[1], UPDATE)])
