@@ -26,8 +26,9 @@ class Setup(NamedTuple):
         config: The settings of a stateless gateway that has the node's name and certificates.
         members: The journal's members, with the main process if it is one.
         tables: The main process if it has the tables, or None if storage nodes have them.
+        view_path: The directory of the storage view of the main process.
         socket_directory: The directory of the `LocalNetwork`, or None if the cluster's network is used.
-        shared_file: The file of the `SharedMemory`.
+        shared_file, claims_file: The files of the `SharedMemory`, and of a single node's `RowClaims`.
         reserve_bytes: The free disk space at which the main process refuses writes.
         started_us: When the main process started, in microseconds since the Unix epoch.
         main_node_id: The node number of the main process.
@@ -38,8 +39,10 @@ class Setup(NamedTuple):
     config: Config
     members: list[Peer]
     tables: Peer | None
+    view_path: Path
     socket_directory: Path | None
     shared_file: Path
+    claims_file: Path
     reserve_bytes: int
     started_us: int
     main_node_id: int
