@@ -350,7 +350,7 @@ class JournalClient:
 
     def await_position(self, position: int, callback: ReadCallback) -> None:
         """Do what `barrier` does, without a request, if all such commits are known to end at a later `position`."""
-        deadline = self.lifetime.loop.time() + LEADER_SECONDS_MAX
+        deadline = self.lifetime.loop.time() + BUSY_APPLY_SECONDS
         self._follower.wait(position, lambda is_reached: callback(None if is_reached else _BEHIND), deadline)
 
     def _serve_barrier(self, channel: Channel, _: int, reply: Reply) -> None:

@@ -153,10 +153,10 @@ class DirectStore(RemoteStore):
         return super().scan(low, high, snapshot, reverse=reverse)
 
     def prefetch_scans(
-        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False, takes_all: bool = False
     ) -> list[Pair]:
         """Begin scans in one round trip, if they take any."""
-        return [] if self.tables else super().prefetch_scans(ranges, snapshot, reverse=reverse)
+        return [] if self.tables else super().prefetch_scans(ranges, snapshot, reverse=reverse, takes_all=takes_all)
 
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
