@@ -305,7 +305,7 @@ def test_a_resumed_job_repeats_all_side_effects(db: Connection) -> None:
     assert first_row(db, "select c, last_value from calls, tries") == (ROWS // 50, 2)
 
 
-BESIDE = {
+CONCURRENT = {
     "insert into other values (1)": "select count(*) = 1 from other",
     "alter table other add b int": "select count(b) = 0 from other",
     "create schema new; create table new.a ()": "select count(*) = 0 from new.a",
@@ -319,7 +319,7 @@ BESIDE = {
 
 
 @pytest.mark.parametrize("statement", ["alter table t alter s type text using slow(s)", "create index on t (slow(s))"])
-def test_other_transactions_commit_beside_a_job(gateways: dict[str, Server], db: Connection, statement: str) -> None:
+def test_other_transactions_commit_during_a_job(gateways: dict[str, Server], db: Connection, statement: str) -> None:
     """Each begins during the job, and commits when the job waits for it or has ended."""
     fill(db, f"{TABLE}; create table other (a int); create table child (id int references t)")
     db.execute(
@@ -333,7 +333,7 @@ def test_other_transactions_commit_beside_a_job(gateways: dict[str, Server], db:
         return work.done() or bool(db.execute(waiting).fetchall())
 
     with altering, other, ThreadPoolExecutor(2) as pool:
-        for sql, check in BESIDE.items():
+        for sql, check in CONCURRENT.items():
             db.execute("select pg_advisory_lock(1)")
             altered = pool.submit(altering.execute, statement)
             first_row(db, f"select 1 {JOB_SESSION} and wait_event = 'advisory'")
