@@ -85,7 +85,8 @@ def test_copy_writes_the_index_entries_that_it_does_not_read() -> None:
     with Server(transaction_memory_bytes="100000") as server, server.connect() as connection:
         connection.autocommit = True
         connection.execute("create table t (id int primary key, up int references t initially deferred, tags int[])")
-        connection.execute("create index on t (up); create index on t using gin (tags); set enable_seqscan = off")
+        connection.execute("create index on t (up); create index on t using gin (tags)")
+        connection.execute("set enable_seqscan = off; set boreal.analytics = off")
         with pytest.raises(psycopg.errors.UniqueViolation):
             load(range(3500), "3000\t1\t{}\n")
         with pytest.raises(psycopg.errors.ForeignKeyViolation):  # The check finds this row through the index.
