@@ -19,8 +19,6 @@ from pathlib import Path
 import psutil
 import psycopg
 
-from frontend.wire.cancellation import NODE_SHIFT
-from journal.proposals.transaction_ids import LEASED_NODES
 from loadtest.builds import wait_until_idle
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.node_process import START
@@ -31,6 +29,7 @@ from loadtest.scale.throughput import PROGRESS, WARM_UP_SECONDS
 from loadtest.target import Target
 
 SCALE = 10
+_NODE_SHIFT = 20  # The bits of a session's process ID above these are 1 in a single node's main process.
 _READ = "\\set aid random(1, {})\nSELECT abalance FROM pgbench_accounts WHERE aid = :aid;"
 _GROUP = (
     "\\set aid random(1, 1000)\nSELECT count(DISTINCT md5(g::text || filler)) "
@@ -82,7 +81,7 @@ def _occupy_main(node: Node, count: int, stack: ExitStack) -> None:
     with ExitStack() as others:
         while count >= 0:
             connection = psycopg.connect(node.url)
-            is_main = connection.info.backend_pid >> NODE_SHIFT not in LEASED_NODES
+            is_main = connection.info.backend_pid >> _NODE_SHIFT == 1
             (stack if is_main else others).callback(connection.close)
             count -= is_main
 
