@@ -116,7 +116,7 @@ class Store(Protocol):
         """Return the values of the leading `keys` that are cached. Never waits. `keys` is not empty."""
 
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """Return the value of each key, or None. The keys belong to one table."""
+        """Return the value of each key, or None. The keys belong to one table, and may be repeated."""
 
     def known_range(self, low: bytes, high: bytes, snapshot: int) -> Sequence[tuple[bytes, bytes]] | None:
         """Return all pairs with low <= key < high if they are few and cached, and otherwise None."""

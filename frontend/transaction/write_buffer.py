@@ -424,10 +424,12 @@ class WriteBuffer:
     def merge_if_small(self) -> None:
         """Merge a write-only buffer of less than one chunk into the ordinary writes before COMMIT.
 
-        This avoids sending those writes to the journal as a separate chunk ahead of the proposal.
+        This avoids sending those writes to the journal as a separate chunk ahead of the proposal. Spilled writes are
+        left alone, because adding to them is slow and may fail.
         """
-        if self.write_only is not None and not (self.write_only.chunks or self.write_only.begun):
-            self.writes.update([(key, (value, kind)) for key, value, kind in self.write_only.rows])
+        unread = self.write_only
+        if unread is not None and not (unread.chunks or unread.begun) and isinstance(self.writes, dict):
+            self.writes.update([(key, (value, kind)) for key, value, kind in unread.rows])
             self.write_only = None
 
     # ── undo ─────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -55,11 +55,19 @@ class DirectStore(RemoteStore):
         self.cache.column_bytes_max = cache_bytes // 4
         self._hints = FirstLiveKeys(commit_ts)
         self._ahead: ReadAhead | None = None
+        self._newest_erased_us = 0
+
+    @property
+    def erased_us(self) -> int:
+        """Return the timestamp (µs) before which neither the open files nor any that may be opened have history."""
+        return min([self._newest_erased_us, *[files.erased_us for files in self.open_files]])
 
     def use(self, files: FlushedStore | None) -> None:
         """Read these files from now on, or ask the main process if they are None or too old."""
         if self.tables is not None:
             self.tables.files.drop_caches()  # a cursor may keep them
+        if files is not None:
+            self._newest_erased_us = files.erased_us
         if files is None or files.commit_ts < self.unflushed.since:
             self.tables, self._ahead, self.storage_nodes = None, None, self
             return

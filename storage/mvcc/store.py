@@ -229,14 +229,14 @@ class VersionedStore:
             return known
         young, older, get = recent.young, recent.older, self.get
         found: dict[bytes, bytes | None] = {}
-        missing = []
+        unread: dict[bytes, None] = {}  # an ordered set, which is often sorted already
         for key, value in zip(keys, known, strict=True):
             if value is None:
                 if key in young or key in older:
                     found[key] = get(key, snapshot)
                 else:
-                    missing.append(key)
-        missing.sort()
+                    unread[key] = None
+        missing = sorted(unread)
         for key, stored in zip(missing, self._get_ascending(missing, snapshot), strict=True):
             found[key] = value = stored if stored is None or stored < MARK else self.whole(key, stored, snapshot)
             if value is not None and table_cache is not None:
@@ -260,7 +260,7 @@ class VersionedStore:
         return []
 
     def _get_ascending(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """Return the values of sorted keys, none of which is among the recent versions.
+        """Return the values of distinct sorted keys, none of which is among the recent versions.
 
         Adjacent keys, as the rows of an index range often are, are reached with next() instead of a seek.
         """

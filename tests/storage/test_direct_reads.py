@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import random
+import shutil
 from collections import Counter
 from collections.abc import Callable
+from contextlib import closing
+from itertools import product
 from pathlib import Path
 from typing import cast
 
@@ -25,9 +28,12 @@ from storage.direct.refresh import FAILURES_MAX, OPEN_MAX, FileRefresher
 from storage.direct.store import DirectStore
 from storage.encoding import keys
 from storage.encoding.large_values import make_patch
+from storage.encoding.versions import stored_under
+from storage.erasure import ERASED_KEY
 from storage.ranges.gateway_view import GatewayView
 from storage.store import NEWEST, Scan, all_pairs
 from storage.view import Seed, StorageView
+from tests.storage.mvcc.test_sorted_loads import crashed, wait_for_flush
 from tests.tiers import FUZZ, seeds
 
 TABLE, NEW_TABLE = keys.prefix(2000, 0), keys.prefix(2001, 0)
@@ -210,5 +216,83 @@ def test_memory_and_open_files_are_bounded(tmp_path: Path) -> None:
         for _ in range(FAILURES_MAX):
             broken.poll()
         assert not store.open_files
+
+    with_host(tmp_path, test)
+
+
+def test_repeated_keys_get_the_same_version(tmp_path: Path) -> None:
+    """Prefetching repeats keys. The keys here have every history of three events, and are read at every snapshot."""
+
+    def test(host: Host) -> None:
+        histories = dict(zip(KEYS[1:], product(["write", "delete", ""], repeat=3), strict=False))
+        for step in range(3):
+            rows = {"write": encode([step, "", ""]), "delete": b""}
+            host.commit({key: rows[history[step]] for key, history in histories.items() if history[step]})
+        host.settle()
+        host.main.store.drop_caches()
+        for store, snapshot, key in product([host.store, host.main.store], range(1, 5), histories):
+            row = host.states[snapshot].get(key)
+            assert (store.get_each([key] * 3, snapshot), store.get_joined(key, snapshot)) == ([row] * 3, row)
+
+    with_host(tmp_path, test)
+
+
+@pytest.mark.parametrize("state", ["no files", "files", "cursor"])
+def test_erasure_waits_until_no_older_files_can_be_open(tmp_path: Path, state: str) -> None:
+    def test(host: Host) -> None:
+        store = host.store
+        cursors = [store.scan(TABLE, END, NEWEST)] if state == "cursor" else []
+        if state == "no files":
+            host.commit({KEYS[0]: b""}, host.deliver)
+            host.deliver()
+            assert not store.open_files
+        assert store.erased_us == 0
+        host.main.written_database().put(ERASED_KEY, (1).to_bytes(8))
+        host.commit({})
+        host.settle()
+        assert store.erased_us == (0 if cursors else 1)
+        cursors.clear()
+        store.use(None)
+        assert store.erased_us == 1
+
+    with_host(tmp_path, test)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_files_are_right_after_every_ingestion(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two layers have every pair of changes to a row. Their stubs are ingested while large values are unflushed."""
+    monkeypatch.setattr("storage.mvcc.staged_writes.ROWS_PER_STEP", 7)
+    monkeypatch.setattr("storage.mvcc.sorted_loads.LOAD_BYTES_MIN", 1)
+    monkeypatch.setattr("storage.mvcc.sorted_loads.FILE_BYTES_MAX", 1)
+    histories = dict(zip(KEYS[1:], product(["", "a" * 3000, "b" * 17_000], repeat=3), strict=False))
+
+    def test(host: Host) -> None:
+        main, manifests = host.main, set()
+        main.written_database().set_options({"disable_auto_compactions": "true"})  # so that its files can be copied
+
+        def check() -> None:
+            wait_for_flush(main)
+            manifests.add((main.path / "CURRENT").read_bytes())
+            host.deliver()
+            host.refresher.poll()
+            for snapshot, rows in enumerate(host.states if host.store.tables else ()):
+                check_reads(host.store, snapshot, rows)
+            with closing(StorageView(crashed(main, tmp_path / "crash"))) as after:
+                while after.archive(after.snapshot + 1):
+                    pass
+                for snapshot in range(after.snapshot + 1):
+                    assert dict(all_pairs(after.store.scan(TABLE, END, snapshot))) == host.states[snapshot]
+                assert len([*stored_under(after.written_database(), TABLE)]) == len(host.states[after.snapshot])
+            shutil.rmtree(after.path)
+
+        for step in range(3):
+            rows = {key: encode([step, texts[step], ""]) if texts[step] else b"" for key, texts in histories.items()}
+            host.commit(rows, check if step else None)
+        while main.store.layers:
+            main.move()
+            check()
+        assert host.store.tables
+        assert len(manifests) > 6
 
     with_host(tmp_path, test)

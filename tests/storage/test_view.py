@@ -115,7 +115,7 @@ def test_reads_garbage_and_replay(
         values = dict(expected)
         for key in KEYS:
             assert view.store.get(key, at) == values.get(key)
-        for some in (KEYS, KEYS[::2], KEYS[::-1]):
+        for some in (KEYS * 2, KEYS, KEYS[::2], KEYS[::-1]):
             assert view.store.get_each(some, at) == [values.get(key) for key in some]
 
     check(snapshot)

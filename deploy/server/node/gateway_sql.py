@@ -99,9 +99,9 @@ class GatewayClient(Client):
             self.lifetime.later(POLL_SECONDS, partial(self._read_ahead, store))
 
     def has_unerased_files(self, before_us: int) -> bool:
-        """Check whether this process has files of the main process open that may have history from before a time."""
+        """Check whether this process may still read files of the main process that have history from before a time."""
         store = self.view.store
-        return isinstance(store, DirectStore) and any(files.erased_us < before_us for files in store.open_files)
+        return isinstance(store, DirectStore) and store.erased_us < before_us
 
 
 class GatewaySql(SqlPart):

@@ -105,7 +105,7 @@ class JournalPart(ABC):
         raise error
 
     def has_unerased_files(self, before_us: int) -> bool:
-        """Check whether this process has files of another one open that may have history from before a time."""
+        """Check whether this process may still read files of another one that have history from before a time."""
         return False
 
     @cached_property

@@ -16,6 +16,7 @@ import tracemalloc
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import example, given, settings
@@ -42,7 +43,8 @@ from frontend.transaction.write_buffer import (
     UNIQUE_PUT,
     UPDATE,
 )
-from frontend.transaction.write_only_buffer import WriteOnlyBuffer
+from frontend.transaction.write_only_buffer import CHUNK_WRITES, WriteOnlyBuffer
+from journal.event import decode_writes
 from storage.encoding.messages import METADATA_KEY, StoredNotification, notification_key
 from storage.fork_pin import ForkPin
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
@@ -663,3 +665,20 @@ def test_a_large_transaction_sends_notifications_in_its_header_and_rows_in_chunk
     transaction.put_new(inserts(range(3)))
     assert [key for key, _, _ in build_header(transaction, (0, "", "")).writes] == [notification_key(0)]
     assert [key for chunk in build_chunks(transaction, 1000, 2) for key, _, _ in chunk] == [*inserts(range(3))]
+
+
+@pytest.mark.parametrize("memory_bytes_max", [1, 1 << 20])
+@pytest.mark.parametrize("unread_count", [0, 3, CHUNK_WRITES + 3])
+def test_unread_writes_need_no_disk_space_at_commit(
+    store: VersionedStore, directory: Path, monkeypatch: pytest.MonkeyPatch, memory_bytes_max: int, unread_count: int
+) -> None:
+    writes = [(b"n%05d" % number, b"entry", INSERT) for number in range(unread_count + 1)]
+    transaction = large(store, directory, memory_bytes_max)
+    transaction.buffer.write_only = WriteOnlyBuffer()
+    transaction.put(*writes[0])
+    transaction.put_private(writes[1:])
+    monkeypatch.setattr(SpilledWrites, "_write", Mock(side_effect=OSError("the disk is full")))
+    transaction.buffer.merge_if_small()
+    chunks = build_chunks(transaction, 1 << 20, 100)
+    found = [write for each in chunks for write in (each if isinstance(each, list) else decode_writes(each.packed))]
+    assert found == writes

@@ -84,13 +84,18 @@ def assert_equals_replay(view: StorageView, events: list[Event], path: Path) -> 
         replayed.close()
 
 
-def assert_recovers(view: StorageView, events: list[Event], path: Path) -> None:
-    """Check that what a crash would leave now equals a replay of `events`, once it has applied those that it lacks."""
+def crashed(view: StorageView, path: Path) -> Path:
+    """Copy what a crash would leave now to `path`, and return that."""
     path.mkdir()
     for file in view.path.iterdir():
         with suppress(FileNotFoundError):  # a MANIFEST that has just been replaced
             shutil.copy(file, path)
-    after = StorageView(path)
+    return path
+
+
+def assert_recovers(view: StorageView, events: list[Event], path: Path) -> None:
+    """Check that what a crash would leave now equals a replay of `events`, once it has applied those that it lacks."""
+    after = StorageView(crashed(view, path))
     try:
         assert not has_file(after)
         after.apply(events)
