@@ -2,7 +2,7 @@
 
 They are what a restart would find after a crash at that instant: exactly the events up to their recorded frontier,
 and possibly rows of transactions that had not committed by then. It does not matter how the rows got there. RocksDB
-opens all files at once, so they stay readable after their owner has deleted them.
+opens all files immediately, so they stay readable after their owner has deleted them.
 """
 
 from __future__ import annotations
