@@ -8,7 +8,7 @@ requests, at least one therefore sees the other. A local gateway that sees a cla
 the lock manager. The manager claims the rows in its table, so no request overtakes a queue. If it sees a claim, it
 has the locks behind it reported (`frontend.services.locks.lease_table`). Equal hashes only cost those messages.
 
-Each word has one writer and is stored atomically, and there is no latch. A process can therefore die at any instruction.
+Each word has one writer and is stored atomically, and there is no latch. A process can thus die at any instruction.
 
 Hot path: `RowClaims.try_claim` and `release`, with one system call per statement.
 """

@@ -8,6 +8,7 @@ With `--idle-main`, only the local gateways get clients, so `main` is the work t
 from __future__ import annotations
 
 import os
+import socket
 import statistics
 import subprocess
 import tempfile
@@ -19,8 +20,6 @@ from pathlib import Path
 import psutil
 import psycopg
 
-from frontend.wire.cancellation import NODE_SHIFT
-from journal.proposals.transaction_ids import LEASED_NODES
 from loadtest.builds import wait_until_idle
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.node_process import START
@@ -82,7 +81,9 @@ def _occupy_main(node: Node, count: int, stack: ExitStack) -> None:
     with ExitStack() as others:
         while count >= 0:
             connection = psycopg.connect(node.url)
-            is_main = connection.info.backend_pid >> NODE_SHIFT not in LEASED_NODES
+            passed_on = [each.raddr for pid in _gateways(node) for each in psutil.Process(pid).net_connections("tcp")]
+            with socket.socket(fileno=os.dup(connection.fileno())) as own:
+                is_main = own.getsockname() not in passed_on
             (stack if is_main else others).callback(connection.close)
             count -= is_main
 
