@@ -361,7 +361,7 @@ class JournalClient:
         if reads is self._reads and reads:
             self._reads = []
             self._barriers_count += 1
-            deadline = self.lifetime.loop.time() + LEADER_SECONDS_MAX
+            deadline = float("inf")  # until the first failure, because a busy member may take long to answer
             if (
                 (relay := self._links.relay) is None
                 or (member := self._follower.channel) is None
@@ -404,7 +404,7 @@ class JournalClient:
         has_time = links.lost_ticks * TICK_SECONDS < LEADER_SECONDS_MAX and self.lifetime.running
         if refusal is not None and has_time and loop.time() < deadline:
             links.refresh()
-            loop.call_later(RETRY_SECONDS, self._ask_barrier, reads, deadline)
+            loop.call_later(RETRY_SECONDS, self._ask_barrier, reads, min(deadline, loop.time() + LEADER_SECONDS_MAX))
             return
         last = None if copy is None else copy.take(reply)
         self._barriers_count -= 1
@@ -412,7 +412,7 @@ class JournalClient:
         if refusal is not None or self._follower.expect(channel, position, reply.closed_us):
             self._release(reads, refusal, last)
         else:
-            deadline += BUSY_APPLY_SECONDS
+            deadline = loop.time() + BUSY_APPLY_SECONDS
             self._follower.wait(
                 position, lambda is_reached: self._release(reads, None if is_reached else _BEHIND, last), deadline
             )

@@ -40,6 +40,8 @@ STAGED_SECONDS_MAX = 2.0
 """How long one step of a large transaction waits for storage views to take the fragments before it."""
 
 _PROBE_SECONDS = 0.4
+_LAG_SECONDS_MAX = 5.0
+"""A member that takes longer to confirm a read is not ready, so that its clients use another."""
 _POLL_SECONDS = 0.002
 
 _STAGED = Verdict(Outcome.COMMITTED)
@@ -103,7 +105,7 @@ class MemberPort:
         waits, now = not self._is_confirmed and self._has_leader(), self._lifetime.loop.time()
 
         def probed(refusal: Verdict | None) -> None:
-            self._is_confirmed = refusal is None
+            self._is_confirmed = refusal is None and self._lifetime.loop.time() - now < _LAG_SECONDS_MAX
             if waits:
                 reply(self._status())
 
