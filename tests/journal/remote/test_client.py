@@ -211,6 +211,25 @@ def test_another_history_stops_the_client_before_it_commits_or_reads(events_coun
     with_ports(work)
 
 
+def test_a_read_is_repeated_after_a_late_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work(cluster: PortCluster) -> None:
+        client, _ = await following(cluster)
+        monkeypatch.setattr(client_module, "LEADER_SECONDS_MAX", 0.3)
+        monkeypatch.setattr(links, "SILENT_TICKS", 10_000)
+        handlers, name = cluster.endpoints[0].handlers, messages.BARRIER.name
+        usual = handlers[name]
+
+        def refuse_late(channel: object, body: object, reply: Callable[[object], None]) -> None:
+            handlers[name] = usual
+            asyncio.get_running_loop().call_later(0.4, reply, messages.Confirmed(Verdict(Outcome.NOT_LEADER)))
+
+        handlers[name] = usual[0], refuse_late
+        assert await barrier(client) is None
+        assert handlers[name] is usual
+
+    with_ports(work)
+
+
 def test_removed_events_come_from_another_member_or_stop_the_client() -> None:
     async def work(cluster: PortCluster) -> None:
         for txid in range(1, 60):
