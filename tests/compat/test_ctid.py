@@ -140,6 +140,33 @@ def test_lookups_find_each_row_once_without_a_scan(session: Connection, kind: st
     assert read_dpus(f"ctid = '{first}'") * 20 < read_dpus(f"ctid::text = '{first}'")
 
 
+@pytest.mark.parametrize("kind", ["small", "partitioned", "text"])
+def test_row_counts_confirm_no_guess_of_a_hidden_ctid(session: Connection, kind: str) -> None:
+    fill(session, kind, 300)
+    wrong = one(session, "SELECT ctid::text FROM t WHERE n = 5")
+    right = one(session, "UPDATE t SET v = 1 WHERE n = 5 RETURNING ctid::text")
+
+    def counts(statement: str, guess: str) -> str:
+        plan = session.execute(f"EXPLAIN (ANALYZE, COSTS OFF, TIMING OFF, SUMMARY OFF) {statement.format(guess)}")
+        return str(plan.fetchall()).replace(guess, "")
+
+    with session.transaction(force_rollback=True):
+        session.execute("CREATE ROLE guesser; GRANT ALL ON SCHEMA ctids TO guesser; GRANT ALL ON t TO guesser")
+        session.execute("ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (n > 9); SET ROLE guesser")
+        for statement in (
+            "SELECT FROM t WHERE ctid = '{0}'",
+            "SELECT FROM t WHERE ctid IN ('{0}', NULL)",
+            "SELECT FROM t WHERE ctid = ANY (ARRAY['{0}'::tid])",
+            "SELECT FROM t WHERE ctid = '{0}' OR k = '20'",
+            "SELECT (SELECT n FROM t WHERE ctid = g) FROM unnest(ARRAY['{0}'::tid]) g",
+            "SELECT FROM (VALUES ('{0}'::tid), (NULL)) s (g) JOIN t ON ctid = g",
+            "UPDATE t SET v = 2 WHERE ctid = '{0}'",
+            "WITH d AS (DELETE FROM t WHERE ctid = '{0}' RETURNING n) TABLE d",
+            "MERGE INTO t USING (VALUES ('{0}'::tid)) s (g) ON t.ctid = g WHEN MATCHED THEN DELETE",
+        ):
+            assert counts(statement, right) == counts(statement, wrong)
+
+
 @pytest.mark.parametrize(
     "condition",
     [

@@ -30,8 +30,9 @@ from frontend.services.plans.parameter_lists import plan_lists
 from frontend.services.plans.plan_cache import PLANNABLE, Outcomes, PlannedStatement
 from frontend.services.plans.plan_service import PLAN_SETTINGS, Environment, PlanService
 from frontend.settings.settings import READ_ONLY_SESSION, Settings
-from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, without_comments, without_values
+from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, without_comments, without_values
 from frontend.sql.parser.parameter_lists import find_lists
+from frontend.sql.parser.redaction import has_values, may_contain_secret
 from storage import waiting
 from storage.catalog.catalog import Catalog
 from storage.optimizations import ENABLED
@@ -170,6 +171,9 @@ class WarmUp:
                 continue
             text, types = planned.source
             text = without_values(text, fixed) if types is None else without_comments(text)
+            # The key of a lifted text has the numbers that are never lifted, such as 0x1F.
+            if may_contain_secret(text) and (fixed or has_values(fingerprint(text)[0] if types is None else text)):
+                continue
             has_strings = "'" in text.replace("''", "") or "$" in text
             if planned.scope or not has_strings or (types is not None and planned.parameters):
                 paths = planned.variants.paths()[:PATHS_MAX] if planned.variants else []

@@ -35,7 +35,7 @@ def format_for_log(sql: str) -> str:
     If the text is too long, comments and extra white space are removed before it is truncated, so that padding cannot
     push the statement out of the log.
     """
-    if _may_contain_secret(sql) or _EXECUTE.search(sql, 0, TEXT_CHARACTERS_MAX):
+    if may_contain_secret(sql) or _EXECUTE.search(sql, 0, TEXT_CHARACTERS_MAX):
         sql = "".join(_tokens(sql, keeps_literals=False))
     elif len(sql) > TEXT_CHARACTERS_MAX:
         sql = "".join(_tokens(sql, keeps_literals=True))
@@ -50,7 +50,7 @@ def normalized(sql: str, key: str) -> str:
     Args:
         key: The statement's plan cache key from `fingerprint`: its text with markers in place of literals.
     """
-    if _may_contain_secret(sql):
+    if may_contain_secret(sql):
         return truncated("".join(_tokens(sql, keeps_literals=False)), TEXT_CHARACTERS_MAX)
     numbers = count(1)
     return truncated(_MARK.sub(lambda _: f"${next(numbers)}", key), TEXT_CHARACTERS_MAX)
@@ -61,7 +61,13 @@ def without_values(sql: str) -> str:
     return "".join(_tokens(sql, keeps_literals=False)).strip()
 
 
-def _may_contain_secret(sql: str) -> bool:
+def has_values(sql: str) -> bool:
+    """Check whether a statement has a string, a number or a comment."""
+    return without_values(sql).split() != sql.split()
+
+
+def may_contain_secret(sql: str) -> bool:
+    """Check whether a statement's literals and comments must be kept out of logs and files."""
     lowered = sql.lower()
     return any(word in lowered for word in _SECRETS)
 

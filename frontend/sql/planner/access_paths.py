@@ -78,6 +78,7 @@ class SelectivityEstimator(Protocol):
     """The selectivity estimates and index metadata that access path selection needs."""
 
     probes: Probes
+    hides_rows: bool
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
         """Return the keys of the table's primary key and valid ordered indexes, or with `inverted` its GIN indexes."""
@@ -479,7 +480,8 @@ def candidates(
     for condition in conditions:
         if isinstance(condition, logical.BooleanOperation) and condition.operator == "or" and ENABLED.or_scans:
             found.append(_either(scan, condition, conditions, table_rows, shares))
-    if logical.CTID in scan.attributes and ENABLED.converted_keys:
+    # Whether a lookup passes a hidden row to its policy would confirm a guess of the checksum of all its columns.
+    if logical.CTID in scan.attributes and ENABLED.converted_keys and not shares.hides_rows:
         found += [_by_tid(scan, condition, table_rows, shares) for condition in conditions]
     return [*filter(None, found)]
 

@@ -103,6 +103,28 @@ def test_restarts(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch:
     assert not file.exists()
 
 
+def test_the_file_has_no_value_that_the_log_redacts(tmp_path: Path) -> None:
+    values = [
+        "'7654321'", "E'7654321'", "$$7654321$$", "7654321", ".7654321", "0x7654321", "interval '7654321' day",
+        "null /* 7654321 */", "null /* /* 7654321 */ */", "1 in (1, 2, 3, 4, 5, 6, 7, 7654321)",
+    ]  # fmt: skip
+    listed = ", ".join([f"${number}" for number in range(1, 10)])
+    with warmed(tmp_path) as node, node.connection.transaction():
+        client = node.connection.pgconn
+        for value in [*values, *values, "true"]:
+            for start in ("", "declare c cursor for "):
+                sql = f"{start}select {value} as password"
+                for end, count in (("", None), ("", 0), (", $1", 1), (f" where pi() in ({listed})", 9)):
+                    text = (sql + end).encode()
+                    result = client.exec_(text) if count is None else client.exec_params(text, [b"7654321"] * count)
+                    assert not result.error_message
+                    client.exec_(b"close all")
+    content = (tmp_path / RECENT_STATEMENTS_NAME).read_bytes()
+    assert b"7654321" not in content
+    assert b"select '' as password" in content
+    assert b"select true as password, $1" in content
+
+
 def test_only_the_kept_literals_have_their_values() -> None:
     text = """select "a7", 'x''7', 7.7, 77777777777 from t where a in (7, -7, 7, 7, 7, 7, 7, 7) order by 2 -- 7"""
     blank = without_values(text, [4])
