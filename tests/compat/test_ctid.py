@@ -144,7 +144,8 @@ def test_lookups_find_each_row_once_without_a_scan(session: Connection, kind: st
 def test_row_counts_confirm_no_guess_of_a_hidden_ctid(session: Connection, kind: str) -> None:
     fill(session, kind, 300)
     wrong = one(session, "SELECT ctid::text FROM t WHERE n = 5")
-    right = one(session, "UPDATE t SET v = 1 WHERE n = 5 RETURNING ctid::text")
+    session.execute("UPDATE t SET v = 1 WHERE n = 5")
+    right = one(session, "SELECT ctid::text FROM t WHERE n = 5")
 
     def counts(statement: str, guess: str) -> str:
         plan = session.execute(f"EXPLAIN (ANALYZE, COSTS OFF, TIMING OFF, SUMMARY OFF) {statement.format(guess)}")

@@ -78,7 +78,7 @@ class SelectivityEstimator(Protocol):
     """The selectivity estimates and index metadata that access path selection needs."""
 
     probes: Probes
-    hides_rows: bool
+    hides_rows: bool = False
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
         """Return the keys of the table's primary key and valid ordered indexes, or with `inverted` its GIN indexes."""

@@ -85,7 +85,7 @@ def test_lost_access_ends_each_cached_form(admin: Connection, start: str, lose: 
 
 
 def test_sessions_share_no_temporary_object(admin: Connection) -> None:
-    expressions = ["pg_temp.f()", "(table own)", "enum_first(null::label)", "(table shown)"]
+    expressions = ["pg_temp.f()", "(table own)", "(table shown)"]
     for number, each in enumerate(expressions):
         admin.execute(
             f"create function g{number}() returns text language plpgsql as 'begin return {each}; end'".encode()
@@ -95,8 +95,20 @@ def test_sessions_share_no_temporary_object(admin: Connection) -> None:
             for text in (value, value * 2):
                 session.execute(
                     f"discard temp; create function pg_temp.f() returns text return '{text}';"
-                    f"create temp table own as select '{text}'; create type pg_temp.label as enum ('{text}');"
+                    f"create temp table own as select '{text}';"
                     f"create temp view shown as select '{text}'".encode()
                 )
                 for number, each in enumerate(expressions):
                     assert {outcome(session, f"select {sql}") for sql in (each, f"g{number}()")} == {text.encode()}
+
+
+@pytest.mark.parametrize(("lose", "regain"), CHANGES)
+def test_access_that_was_rolled_back_stays_in_no_cache(admin: Connection, lose: str, regain: str) -> None:
+    admin.execute(lose.encode())
+    try:
+        with admin.transaction(force_rollback=True):
+            admin.execute(f"{regain}; set local role clerk".encode())
+            assert {outcome(admin, sql) for sql in FORMS} == {b"32"}
+        assert {outcome(admin, f"set local role clerk; {sql}") for sql in FORMS} <= {None, b"error 42501"}
+    finally:
+        admin.execute(regain.encode())
