@@ -79,6 +79,7 @@ class SelectivityEstimator(Protocol):
 
     probes: Probes
     hides_rows: bool = False
+    """Whether the statement has a security barrier."""
 
     def shapes(self, scan: logical.Scan, *, inverted: bool = False) -> Sequence[KeyShape]:
         """Return the keys of the table's primary key and valid ordered indexes, or with `inverted` its GIN indexes."""

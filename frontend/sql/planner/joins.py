@@ -175,8 +175,6 @@ def _ready(parts: Sequence[_Condition], have: frozenset[int]) -> tuple[list[logi
 class JoinPlanner(Estimates):
     """The planner's base class, which chooses join orders and join methods."""
 
-    """Whether the statement has a security barrier."""
-
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         super().__init__(catalog, statistics, probes)
         self._may_look_up = True  # A correlated scan may become a `HashLookup`.

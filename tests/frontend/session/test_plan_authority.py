@@ -25,7 +25,7 @@ BODIES = [
     f"open c for {QUERY}; fetch c into r; close c; return r",
 ]
 CLAUSES = ["", "security definer", "set search_path = side"]
-BEGIN = "begin isolation level repeatable read"  # DDL would wait for a READ COMMITTED transaction.
+BEGIN = "begin isolation level repeatable read"  # Under READ COMMITTED, REVOKE would wait for the transaction.
 FORMS = [
     QUERY,
     f"close all; declare c cursor for {QUERY}; fetch c",
