@@ -27,6 +27,7 @@ class FakeConsensus:
     leader_name = "leader"
     timing = Timing(0.1, 0.6, 1.2)
     holders = announced = None
+    silence_seconds = 0.0
 
 
 class Reader:
@@ -45,6 +46,7 @@ class Reader:
             in_flight=lambda term, index: None,
             nearby_holder=lambda: None,
             has_applied=lambda term, index: index <= self.applied,
+            is_catching_up=bool,
             wake=lambda: None,
             timeout_seconds=1.0,
         )
