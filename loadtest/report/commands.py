@@ -78,8 +78,8 @@ COMMANDS = {
     "inserts": Command(
         "Single-row INSERTs through a gateway",
         "loadtest.scale inserts",
-        "One client inserts rows with a foreign key and an unordered unique column at a full node, at the gateway that "
-        "is its region's lock manager, and at another gateway.",
+        "One client inserts rows with a foreign key at a full node, at the gateway that is its region's lock manager, "
+        "and at another gateway.",
     ),
     "pushdown": Command(
         "Scans and joins through a gateway",
