@@ -220,7 +220,7 @@ class KnownRange:
     __slots__ = ("_meter", "done", "pairs")
 
     def __init__(self, pairs: Sequence[Pair], meter: Meter) -> None:
-        self.pairs, self._meter, self.done = pairs, meter, not pairs
+        self.pairs, self._meter, self.done = pairs, meter, False  # An empty batch leads to the plan's yield point too.
         size = 0
         for key, value in pairs:
             size += len(key) + len(value)
@@ -234,6 +234,8 @@ class KnownRange:
     def fetch_indexed(self, limit: int, rows_at: bytes, look_up: LookUp, ahead: int) -> Iterable[Found]:
         """Return (key, value or None) of the rows of all index entries."""
         self.done = True
+        if not self.pairs:
+            return ()
         keys = [rows_at + suffix for _, suffix in self.pairs]
         return zip(keys, map(self._meter.count_lookup, keys, look_up(keys, ahead)), strict=True)
 

@@ -248,6 +248,7 @@ class TracedNode:
         assert self.node.services is not None
         self.node.services.planner.plans.clear()
         self.node.services.planner.prepared_plans.clear()
+        self.node.services.planner.bodies.clear()
 
     def run(self, *statements: str, prepare: bool = False) -> tuple[list[str], set[str], str]:
         """Return the last statement's rows, the functions that were called, and the code that was generated."""

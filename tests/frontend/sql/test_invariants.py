@@ -40,6 +40,7 @@ def test_every_field_that_can_hold_a_node_is_traversed() -> None:
     describing: set[tuple[type, str]] = {(physical.AccessPath, "conditions"), (physical.ColumnCondition, "condition")}
     describing |= {(logical.Append, "sorted_by"), (physical.ColumnarScan, "plan")}
     describing |= {(VectorScan, "distance"), (physical.DistanceOrder, "key"), (physical.DistanceOrder, "distance")}
+    describing |= {(physical.TidPath, "conditions"), (physical.TidPath, "answered")}  # as in any AccessPath
     compiled_separately = (logical.WriteTarget, "triggers"), (physical.AccessPath, "answered"), (LockedRow, "scan")
     assert skipped == {(logical.Constant, "value"), *compiled_separately, *describing}
 
