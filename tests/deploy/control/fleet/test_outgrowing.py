@@ -327,7 +327,9 @@ def restart_a_voter(site: Site, peer: Described) -> None:
     fleet.settle()
 
 
-@pytest.mark.parametrize("regions", [[EAST] * 4, [EAST, OHIO, WEST, EAST, OHIO, EAST]], ids=["single", "standbys"])
+@pytest.mark.parametrize(
+    "regions", [[EAST] * 4, [EAST, OHIO, WEST, EAST, OHIO, EAST, EAST]], ids=["single", "standbys"]
+)
 def test_a_tenant_grows_and_keeps_its_features(public_path: Path, regions: list[str]) -> None:
     with tenant_site(public_path, regions) as (site, peer):
         grow_within_a_share(site, peer)
