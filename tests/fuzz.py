@@ -67,14 +67,15 @@ def _generators(paths: list[str]) -> list[Generator]:
     return [Generator(name, int(weight)) for name, weight in dict(_reports(done.stdout)).items()]
 
 
-def _run(command: list[str], seed: int, log: Path, deadline: float) -> int:
-    """Run pytest, and return its exit status, or 0 if the deadline interrupts it."""
+def _run(command: list[str], seed: int, log: Path, deadline: float) -> tuple[int, str]:
+    """Run pytest, and return (its exit status, its output), or (0, the output so far) at the deadline."""
     environment = {**os.environ, "TEST_SEED": str(seed)}
     with log.open("w") as output:
         process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
     try:
-        return process.wait(deadline - time.monotonic())
+        return process.wait(deadline - time.monotonic()), log.read_text(errors="replace")
     except subprocess.TimeoutExpired:
+        earlier = log.read_text(errors="replace")  # A simulated node takes the interrupt for a failure.
         family = [parent := psutil.Process(process.pid), *parent.children(recursive=True)]
         process.send_signal(signal.SIGINT)
         with suppress(subprocess.TimeoutExpired):
@@ -83,14 +84,16 @@ def _run(command: list[str], seed: int, log: Path, deadline: float) -> int:
             with suppress(psutil.NoSuchProcess):
                 each.kill()
         process.wait()
-        return 0
+        return 0, earlier
 
 
 def _take_turn(generator: Generator, deadline: float, failed_seeds: Path) -> None:
     seed, began = random.SystemRandom().randrange(1, 1 << 30), time.monotonic()
     log, seconds = LOGS / f"{seed}.log", min(generator.weight * TURN_SECONDS, TURN_SECONDS_MAX)
-    status = _run([*PYTEST, "-ptests.fuzz", "-x", f"--turn-seconds={seconds}", generator.name], seed, log, deadline)
-    reports = list(_reports(log.read_text(errors="replace")))
+    status, output = _run(
+        [*PYTEST, "-ptests.fuzz", "-x", f"--turn-seconds={seconds}", generator.name], seed, log, deadline
+    )
+    reports = list(_reports(output))
     generator.seconds += time.monotonic() - began
     generator.cases_count += sum(outcome == "passed" for _, outcome in reports)
     if (not status or _interrupted.is_set()) and all(outcome != "failed" for _, outcome in reports):
