@@ -58,9 +58,9 @@ def test_a_failure_is_printed_and_kept(tmp_path: Path, call: str, teardown: str)
 def test_an_interrupted_turn_keeps_only_a_reported_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcome: str, status: int
 ) -> None:
-    def run(command: list[str], seed: int, log: Path, deadline: float) -> int:
+    def run(command: list[str], seed: int, log: Path, deadline: float) -> tuple[int, str]:
         log.write_text(f'fuzz-report: ["case", "{outcome}"]\n')
-        return status
+        return status, log.read_text()
 
     monkeypatch.setattr(fuzz, "_run", run)
     monkeypatch.setattr(fuzz, "LOGS", tmp_path)
