@@ -29,7 +29,7 @@ COPIES = 3
 GRACE_BYTES = COPIES * (16 << 20)
 """How far beyond a quota's first limit a deletion may also write rows, as its triggers and foreign keys do."""
 SEEDING_FACTOR = 20
-"""How many times as long the room must last for the tables to leave a disk as for old events."""
+"""Divides `pacing_bytes` while storage nodes copy the tables, which takes far longer than removing old events."""
 
 
 class _Report(NamedTuple):

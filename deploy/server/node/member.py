@@ -53,7 +53,7 @@ logger = logging.getLogger(__name__)
 LOANS_NAME = "loans"
 SPACE_CHECK_SECONDS = 0.25
 READ_SECONDS_MAX = 0.9
-"""Timeout for a quorum to confirm a strong read, so that a node without one reports that within a second."""
+"""Timeout for a quorum to confirm a strong read. A node that is only busy waits longer."""
 
 
 class Member(JournalPart):
