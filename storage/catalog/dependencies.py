@@ -7,8 +7,8 @@ Objects are recorded one by one, and so are names that were not found, because a
 lists one of the catalog's maps depends on all of it, and code that reads any other attribute on the whole catalog. No
 caller has to know what it depends on, so a new feature cannot forget a dependency.
 
-Values refer to types, collations and text search objects that planning need not look up. A plan therefore also depends
-on all such objects that exist, and on the extensions.
+Values refer to collations and text search objects that planning need not look up. A plan therefore also depends on all
+such objects that exist, and on the extensions. Compiled code looks up the definition of a value's type when it runs.
 """
 
 from __future__ import annotations
@@ -68,14 +68,21 @@ class CatalogDependencies:
         for (method, arguments), result in self.calls.items():
             if method(catalog, *arguments) != result:
                 return False
-        if self._types is not catalog._type_by_name or self._members is not catalog._members:
-            if differing(self._types, catalog._type_by_name) or any(
+        if self._members is not catalog._members:
+            if any(
                 kind is not Routine and differing(each, catalog._members.get(kind, {}))
                 for kind, each in self._members.items()
             ):
                 return False
-            self._types, self._members = catalog._type_by_name, catalog._members
+            self._members = catalog._members
         self._holds_for = identity
+        return True
+
+    def has_same_types(self, catalog: Catalog) -> bool:
+        """Check whether no type has been altered or dropped in `catalog`, including those that were not looked up."""
+        if self._types is not catalog._type_by_name and differing(self._types, catalog._type_by_name):
+            return False
+        self._types = catalog._type_by_name
         return True
 
     def results(self) -> list[object]:

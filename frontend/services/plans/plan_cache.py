@@ -29,7 +29,7 @@ from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from frontend.wire.codec import messages
 from storage.catalog.dependencies import CatalogDependencies
-from storage.catalog.objects import Table, UserType, is_temporary
+from storage.catalog.objects import FIRST_USER_OID, Table, UserType, is_temporary
 from storage.catalog.partitions import references_to, with_descendants
 from storage.encoding.records import Record, record_class_for
 from storage.optimizations import ENABLED
@@ -182,8 +182,15 @@ class PlannedStatement:
         used = self.dependencies
         if used is None or not used.hold(context.catalog) or not statistics.are_current(self.statistics_version, used):
             return False
+        if not used.has_same_types(context.catalog) and self._may_return_user_types:
+            return False
         self.scope = scope
         return True
+
+    @cached_property
+    def _may_return_user_types(self) -> bool:
+        """Check whether the row encoders that sessions keep for this plan may contain a type's definition."""
+        return any(each.type >= FIRST_USER_OID or each.type in (oids.RECORD, oids.RECORDARRAY) for each in self.columns)
 
     @cached_property
     def record(self) -> type[Record] | None:

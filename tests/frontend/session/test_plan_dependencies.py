@@ -65,6 +65,7 @@ UNRELATED = [
     "drop function other", "create schema other", "grant usage on schema other to clerk", "drop schema other",
     "create role other", "grant pg_monitor to other", "alter role other login", "drop role other",
     "create type other as enum ()", "create domain other_domain as int", "create collation other (locale = 'C')",
+    "alter type other add value 'x'", "alter domain other_domain set not null", "drop type other, other_domain",
     "create database other", "drop database other",
 ]  # fmt: skip
 RELATED = [
@@ -209,6 +210,25 @@ def test_a_restarted_sequence_discards_no_body(node: test_switches.TracedNode, c
     compiled.clear()
     assert outcome(node.connection, "select drawn()") == b"5"
     assert "def routine(" not in "".join(compiled)
+
+
+def test_a_type_that_planning_never_names_is_current(node: test_switches.TracedNode) -> None:
+    connection = node.connection
+    connection.execute(
+        "create type hue as enum ('v0'); create type coat as (h hue[]); create domain tint as hue;"
+        "create table paint as select 'v0'::hue h, '({v0})'::coat c, 'v0'::tint t;"
+        "create function opaque() returns record language plpgsql as "
+        "'declare r record; begin select * into r from paint; return r; end'"
+    )
+    values = ["h", "c", "t", "paint", "row(c)", "array[row(c)]", "opaque()", "enum_range(h)"]
+    forms = ["{}", "({})::text", "to_json({})", "to_jsonb({})", "format('%s', {})", "dynamic('select {} from paint')"]
+    for number in range(2):
+        for sql in [f"select {form.format(value)} from paint" for value in values for form in forms]:
+            for is_parsed in (False, True):
+                assert b"v%d" % number in (outcome(connection, sql, is_parsed=is_parsed) or b""), sql
+        assert connection.execute("select count(*) from paint where h = %s", [f"v{number}"]).fetchall() == [(1,)]
+        assert outcome(connection, f"select count(*) from paint where c = '({{v{number}}})'::coat") == b"1"
+        connection.execute(f"alter type hue rename value 'v{number}' to 'v{number + 1}'".encode())
 
 
 @pytest.mark.slow
