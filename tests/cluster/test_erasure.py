@@ -34,6 +34,7 @@ from journal.log.compression import load_zstd
 from loadtest.target import foreign_environment
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
 from tests.cluster.test_slots import following
+from tests.frontend.offload.test_workers import metric
 from tests.server import ScaleOut, Server, start_together
 from tests.tiers import needs_full_node
 
@@ -196,6 +197,22 @@ def _is_writable(node: Server) -> bool:
     with suppress(psycopg.OperationalError, psycopg.errors.TransactionRollback), node.connect() as connection:
         return bool(connection.execute("CREATE TABLE IF NOT EXISTS probe (i int); INSERT INTO probe VALUES (1)"))
     return False
+
+
+@pytest.mark.slow
+def test_erasure_waits_for_a_forked_worker_with_a_newer_snapshot() -> None:
+    with Server(**SETTINGS) as node, closing(node.connect()) as sleeper:
+        Markers().run(node, "CREATE TABLE t AS SELECT '{old}'::text AS v")
+        flush(node)
+        sleeper.execute("DELETE FROM t")
+        before = value_of(node, "SELECT clock_timestamp()").isoformat()
+        sleeper.execute("INSERT INTO t VALUES ('new')")
+        sleeper.pgconn.send_query(b"SELECT pg_sleep(length(repeat(v, 1000000))) FROM t")
+        wait_until(lambda: metric(node, "boreal_copies") == 1)
+        erase(node, "--before", before, "--timeout", 0)
+        wait_until(lambda: any("forked workers" in state for state in states(node).values()))
+        sleeper.cancel()
+        assert erase(node)["finished"]
 
 
 def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> None:

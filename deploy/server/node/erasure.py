@@ -202,8 +202,13 @@ class Eraser:
             own = [view.path for view in self._views()] + [self._directory / name for name in _OWN_NAMES]
             others = [path for path in found if not any(map(path.is_relative_to, own))]
             if not others:
-                return
+                break
             yield f"{others[0]} to be deleted"
+        # Whatever it reads, a forked worker has all files open that the node had open at the fork.
+        running = self._sql.services.workers.running if self._sql is not None else set()
+        earlier = set(running)
+        while earlier := earlier & running:
+            yield "statements in forked workers to end, which keep deleted files open (see pg_stat_activity)"
 
 
 def _directories_with_rows(directory: Path) -> list[Path]:
