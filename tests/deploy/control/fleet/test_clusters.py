@@ -26,6 +26,7 @@ from click.testing import CliRunner
 from deploy.control.fleet.identity import read_host
 from deploy.control.service import audit
 from deploy.control.service.client import ServiceError
+from deploy.server.admin.api import fetch_node_state
 from deploy.tools.cli.main import main
 from journal.channel import Endpoint
 from journal.configuration import Peer
@@ -127,6 +128,31 @@ def test_locks_reach_the_other_region_from_the_first_statement_after_sleep(fleet
         fleet.settle()
         with fleet.connect(1, second) as waiter, pytest.raises(psycopg.errors.LockNotAvailable):
             waiter.execute(write)
+
+
+@pytest.mark.release
+def test_a_cluster_that_wakes_plans_its_recent_statements(fleet: Fleet) -> None:
+    cluster, _ = fleet.pair()
+    fleet.run(0, cluster, "CREATE TABLE t (id int PRIMARY KEY, v int)")
+    data, processes = fleet.data(0) / "clusters" / cluster["identifier"] / "data", set()
+
+    def plan_count() -> int:
+        state = json.loads(fetch_node_state(data))
+        return int(re.findall(r"^boreal_cached_plans (\d+)", state["metrics"], re.MULTILINE)[0])
+
+    for number in range(3):  # The last process gets its statements from one that has only used plans of the warm-up.
+        with fleet.connect(0, cluster) as connection:
+            connection.execute("BEGIN")  # The open transaction keeps the cluster awake.
+            connection.execute("SELECT 1")
+            if number:
+                until(lambda: plan_count() >= 4)
+            connection.execute(f"SELECT v FROM t WHERE id = {number}".encode())
+            connection.execute("SELECT count(*) FROM t a JOIN t b ON a.v = b.id WHERE a.id > %s", [number])
+            connection.execute("UPDATE t SET v = 0 WHERE id = %s", [number])
+            assert plan_count() == 4
+            processes.add((data / "lock").read_text())
+        fleet.sleep()
+    assert len(processes) == 3
 
 
 def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
