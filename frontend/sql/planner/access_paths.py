@@ -66,6 +66,7 @@ LARGE_ARMS_MAX = 200
 ROWS_PER_ARM = 100
 DISTINCT_DEFAULT = 200.0
 ROW_COST = 0.5
+WHOLE_ROW_COST = 1.5  # in a full scan under a LIMIT, which does not use the column cache
 ENTRY_COST = 3.0
 SEEK_COST = 4.0
 STORED_SHAPES_MAX = 2000

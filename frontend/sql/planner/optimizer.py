@@ -37,6 +37,7 @@ from frontend.sql.planner import invariants
 from frontend.sql.planner.access_paths import (
     ENTRY_COST,
     ROW_COST,
+    WHOLE_ROW_COST,
     Candidate,
     candidates,
     filtered,
@@ -547,6 +548,13 @@ class Planner(JoinPlanner):
         whole = self.physical(source)
         if wanted is None:
             return whole
+        if isinstance(joined, logical.Scan) and _is_full_scan(whole):
+            rows = self.statistics.rows(joined.table)
+            found = candidates(joined, conditions, rows, self) if rows >= SMALL_ROWS else ()
+            best = min(found, key=lambda item: item.cost, default=None)
+            # A union of paths or an inverted index would read many entries before the first row.
+            if best is not None and best.cost < rows * WHOLE_ROW_COST and not (best.path.arms or best.path.search):
+                return self.with_path(joined, conditions, best.path, best.answered)
         plans = [filtered(each, self.expressions(tuple(conditions))) for each in self._group_by_group(joined, wanted)]
         if ENABLED.early_stop:
             plans += self._streamed(source, wanted)
@@ -858,6 +866,11 @@ def _may_fail_early(node: logical.Plan, outer: frozenset[int]) -> bool:
         if references(part) & outer
         for item in walk.walk(part)
     )
+
+
+def _is_full_scan(plan: logical.Plan) -> bool:
+    """Check whether a physical plan filters all rows of a table."""
+    return isinstance(plan, logical.Filter) and isinstance(plan.input, logical.Scan) and plan.input.path is None
 
 
 def _is_gamble(ordered: logical.Plan, alternative: logical.Plan) -> bool:

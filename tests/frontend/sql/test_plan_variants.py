@@ -238,3 +238,12 @@ def test_set_config_does_not_reveal_hidden_rows(sides: Connections, guess: str) 
         " WHERE (b = 2 AND id < 9 OR word = %s) AND a > current_setting('test.bound')::int"
     )
     assert ours.execute(text, [guess]).fetchall() == [("no number",)]
+
+
+def test_a_limit_makes_a_full_scan_more_expensive(sides: Connections) -> None:
+    query = "SELECT word FROM item WHERE f < {}::real {}"
+    for bound, limit, scan in ((50, "", "Seq Scan"), (50, "LIMIT 900", "Index Scan"), (190, "LIMIT 3000", "Seq Scan")):
+        text = query.format(bound, limit)
+        assert scan in str(answer(sides[0], f"EXPLAIN {text}"))
+        ours, theirs = [sorted(side.execute(text.encode())) for side in sides]
+        assert ours == theirs
