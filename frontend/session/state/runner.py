@@ -30,7 +30,7 @@ from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import PARK, TICK
 from frontend.session.state.retry import is_region_conflict
-from frontend.session.state.table_locks import note_plan
+from frontend.session.state.table_locks import note_plan, release_query_locks
 from frontend.sql.compiler.triggers import NO_ACTION, Event
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
@@ -105,6 +105,9 @@ class Runner:
     retry: StatementRetry
     _throttle: Throttle
     state: ExecutionState = field(init=False)
+    # While the statement in `execute` is a query that calls routines, and none of them has run a plan that writes: the
+    # number of locks that the transaction had before
+    _query_lock_count: int | None = None
 
     def __post_init__(self) -> None:
         self.state = ExecutionState(self._block.reader(), (), self._context)
@@ -153,6 +156,7 @@ class Runner:
             block.statement.begin_compound()
         deadline, notices_mark = perf_counter() + RETRY_SECONDS_MAX, notices.mark()
         lock_count = 0
+        self._query_lock_count = None
         try:
             worker = None if after is None else offloaded_to(after)
             if after is not None and worker is None:
@@ -161,7 +165,12 @@ class Runner:
                 lock_count = len(block.current().locked_keys)
             while True:
                 counted = meter.read, meter.written
-                work, worker = self._start(attempt, where) if worker is None else worker.follow(), None
+                if worker is not None:
+                    work, worker = worker.follow(), None
+                elif where == "node":
+                    work = attempt()
+                else:
+                    work = run_offloadable(self.session, attempt(), immediately=where == "worker")
                 try:
                     result = yield from work
                 except (LockConflict, SqlError, Interrupted) as error:
@@ -176,6 +185,8 @@ class Runner:
                 else:
                     if is_compound or not (yield from retry.undo_if_conflicting(deadline)):
                         retry.release_unneeded()
+                        if self._query_lock_count is not None and not block.statement.compounds:
+                            release_query_locks(block, self._query_lock_count)
                         return result
                 lock_count = len(block.current().locked_keys)
                 notices.begin_retry(notices_mark)
@@ -188,11 +199,6 @@ class Runner:
     def wait_for(self, conflict: LockConflict) -> Generator[Signal, None, None]:
         """Wait for a lock without undoing the statement. Raise 40P01 on deadlock, and 55P03 after lock_timeout."""
         return self.retry.wait(conflict)
-
-    def _start(self, attempt: Attempt, where: Placement) -> Work:
-        if where == "node":
-            return attempt()
-        return run_offloadable(self.session, attempt(), immediately=where == "worker")
 
     def _end_statement(self) -> None:
         """Clean up after a statement's last attempt, unless an enclosing statement may still be retried."""
@@ -287,7 +293,10 @@ class Runner:
         self, planned: PlannedStatement, parameters: Sequence[Any], sink: Sink
     ) -> Generator[Signal, None, int]:
         """Run a plan to completion and pass its rows to `sink`. Return the row count of its command tag."""
-        state = self.start(planned, parameters)
+        if planned.bound.calls_routines and self._query_lock_count is None and not self._context.routines.depth:
+            self._query_lock_count = len(self._block.current().locked_keys)
+        self.transaction_for(planned)
+        state = self.execution(parameters)
         count = yield from drain(planned.steps(state), sink)
         return count if planned.tag == "SELECT" else state.processed
 
@@ -313,8 +322,10 @@ class Runner:
             note_plan(self._context, transaction, planned)
         if planned.writes:  # Under READ COMMITTED, a relation that was only read may change.
             transaction.depend(planned.relations)
-        if optimizations.check_plans and planned.writes:
-            _check_current(planned, self._block.catalog)
+            if self._query_lock_count is not None and planned.bound.writes:
+                self._query_lock_count = None
+            if optimizations.check_plans:
+                _check_current(planned, self._block.catalog)
         return transaction
 
     def _require_compatible(self, planned: PlannedStatement, transaction: Transaction) -> None:

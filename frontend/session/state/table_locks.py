@@ -130,6 +130,22 @@ def _lock_key(oid: int) -> bytes:
     return b"%b%d" % (_LOCK_PREFIX, oid)
 
 
+def release_query_locks(block: TransactionBlock, kept_count: int) -> None:
+    """Release the locks after the first `kept_count`, at the end of a query whose routines have only read.
+
+    Routines see the newest schema, so such a query keeps DDL from its tables while it runs, as an open cursor does.
+    Locks that span regions stay, because the next query could need a round trip to take them again.
+    """
+    transaction = block.transaction
+    if transaction is None or not block.state.in_block or block.cross_region_locks is not None:
+        return
+    if not (taken := transaction.locked_keys[kept_count:]):
+        return
+    has_effects = transaction.buffer.has_written or transaction.schema_checks is not None or block.draft is not None
+    if not has_effects and block.session.portals.oldest_snapshot is None and all(type(key) is int for key in taken):
+        transaction.release_locks(kept_count)
+
+
 def note_plan(context: SessionContext, transaction: Transaction, planned: PlannedStatement) -> None:
     """Record what a plan uses, in a transaction that has `schema_checks`.
 

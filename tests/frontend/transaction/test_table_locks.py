@@ -85,6 +85,32 @@ def test_a_migration_conflicts_with_a_write_through_its_relation(sessions: Sessi
         one.execute("COMMIT")
 
 
+@pytest.mark.parametrize(
+    ("sql", "waits"),
+    [
+        ("SELECT run('SELECT 1') FROM t", False),
+        ("INSERT INTO loose VALUES (1); SAVEPOINT s; SELECT run('SELECT run(''TABLE t'') FROM t')", False),
+        ("SELECT run('DELETE FROM t WHERE false') FROM t", True),
+        ("SELECT run('DELETE FROM t'), run('SELECT run(''TABLE t'') FROM t')", True),
+        ("SELECT run('LOCK t IN ROW EXCLUSIVE MODE') FROM t", True),
+        ("DELETE FROM t WHERE false; SELECT run('SELECT 1') FROM t, loose", True),
+        ("SELECT run('SELECT 1') FROM t; DELETE FROM t WHERE id = 0", True),
+        ("SELECT run('DECLARE c CURSOR FOR SELECT run(''SELECT 1'') FROM t')", True),
+        ("DECLARE c CURSOR FOR SELECT run('SELECT 1') FROM t", True),
+    ],
+)
+def test_revoke_does_not_wait_for_a_finished_query_with_routines(sessions: Sessions, sql: str, waits: bool) -> None:
+    one, two = sessions
+    one.execute("CREATE FUNCTION run(text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE $1; END'")
+    one.execute("GRANT SELECT ON t TO PUBLIC")
+    two.execute(f"SET lock_timeout = {10 if waits else 30_000}")
+    for statement in f"BEGIN; {sql}".split("; "):
+        one.execute(statement, prepare=True)
+    with pytest.raises(errors.LockNotAvailable) if waits else nullcontext():
+        two.execute("REVOKE SELECT ON t FROM PUBLIC")
+    one.execute("UPDATE t SET a = 2; COMMIT")
+
+
 def _refused_modes(sessions: Sessions, sql: str) -> set[tuple[str, str]]:
     one, two = sessions
     one.execute(f"BEGIN; {sql}")
