@@ -57,6 +57,10 @@ class History:
         self.met: Counter[str] = Counter()
         cluster.deliver = lambda send: asyncio.get_running_loop().call_later(self.random.choice([0, 0, 0.002]), send)
 
+    def missing_kinds(self) -> list[str]:
+        """Return the kinds of read that have not occurred yet."""
+        return [kind for kind in ("counted", "recounted", "cached", "rejected", "merged") if not self.met[kind]]
+
     async def write(self) -> None:
         cluster, chance = self.cluster, self.random
         rows = seen(self.versions, cluster.model.snapshot)
@@ -162,6 +166,7 @@ class History:
             self.met["counted"] += 1
             assert count == sum(key.startswith(keys.prefix(storage, 0)) for key in seen(self.versions, snapshot))
             self.met[f"recounted {storage}"] += is_newest
+            self.met["recounted"] += is_newest
         if self.met[f"recounted {storage}"]:  # Until then, the planner's estimate can come from an inexact count.
             assert view.sizes.row_count(storage).rows == self.cluster.model.sizes.row_count(storage).rows
         assert view.sizes.row_writes(storage) == self.cluster.model.sizes.row_writes(storage)
@@ -271,7 +276,10 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
                 await asyncio.sleep(0)
 
         readers = asyncio.gather(*[read() for _ in range(6)])
-        for step in range(1, 200):
+        # The number of reads per step depends on the machine, so the history continues until it has every kind of read.
+        for step in range(1, 5000):
+            if readers.done() or (step >= 200 and not history.missing_kinds()):
+                break
             await history.write()
             if step % 8 == 0:
                 history.disturb()
@@ -285,10 +293,6 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
             node.thaw()
             node.catch_up()
         await readers
-        assert history.met["counted"]
-        assert any(history.met[f"recounted {storage}"] for storage in STORAGES)
-        assert history.met["cached"]
-        assert history.met["rejected"]
-        assert history.met["merged"]
+        assert not history.missing_kinds()
 
     with_cluster(tmp_path, test, ["north", "north", "south"], cache_bytes=0)
