@@ -72,14 +72,19 @@ class BaseSnapshotProvider(Protocol):
         """Check whether the base snapshot includes the tables, or only the system keys."""
         ...
 
-    def lend(self) -> AbstractAsyncContextManager[str]:
+    def lend(self, borrower: str) -> AbstractAsyncContextManager[str]:
         """Return a context manager that pins the base snapshot and yields its directory.
 
-        While it is held, the directory does not change and no events are removed from the journal.
+        While it is held, the directory does not change and no events are removed from the journal. The member
+        `borrower` needs the events next, so they then stay until `end_loan`, but for a limited time.
 
         Raises:
             BorealError: There is no base snapshot.
         """
+        ...
+
+    def end_loan(self, borrower: str) -> None:
+        """Stop keeping events for a member, if any are kept for it."""
         ...
 
 

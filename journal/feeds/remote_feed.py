@@ -182,8 +182,10 @@ class FeedServer:
         try:
             if request.base is BaseWanted.NOTHING:
                 await send(self._until_cut(request.position, request.parts_known))
+                if self.base is not None:
+                    self.base.end_loan(channel.name)
             elif request.base is not BaseWanted.BEGINNING and self.base is not None:
-                async with self.base.lend() as directory:
+                async with self.base.lend(channel.name) as directory:
                     await send(read_base(self._disk, directory))
                     await send([self._base_end()])
             else:

@@ -32,7 +32,7 @@ from tests.tiers import FUZZ
 
 ROUNDS = 12 if FUZZ else 1
 SECONDS_MAX = LENT_SECONDS + 120
-"""A member that has lent its base snapshot removes no events for `LENT_SECONDS`."""
+"""A member that has lent its base snapshot removes no events for up to `LENT_SECONDS`."""
 NAMES = ("n1", "n2", "n3")
 ROWS = 200
 

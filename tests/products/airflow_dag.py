@@ -28,8 +28,8 @@ def many():
         return factor * number
 
     @task
-    def total(numbers: list[int]) -> int:
-        return sum(numbers)
+    def total(numbers: list[int]) -> None:
+        assert sum(numbers) == 90, numbers  # The numbers have passed through the database.
 
     factor = first()
     total([multiply.override(task_id=f"multiply{number}")(factor, number) for number in range(10)])
@@ -94,7 +94,6 @@ def main() -> None:
         wait_for("SELECT count(*)::int FROM dag_run WHERE state IN ('success', 'failed')", [(RUNS,)])
     tasks = ask("SELECT state::text, count(*)::int, max(try_number)::int FROM task_instance GROUP BY state")
     assert tasks == [("success", 12 * RUNS, 1)], tasks
-    assert ask("SELECT value #>> '{}' FROM xcom WHERE task_id = 'total'") == [("90",)] * RUNS
     print(f"migrated; {RUNS} concurrent runs of a DAG of 12 tasks, every task right at its first try")
 
 

@@ -53,7 +53,7 @@ logger = logging.getLogger(__name__)
 
 CHECK_SECONDS = 5.0
 LENT_SECONDS = 120.0
-"""How long events are kept for a member that has received the base snapshot, so that it can fetch the later ones."""
+"""How long events are kept at most for a member that has received the base snapshot, and has yet to fetch them."""
 RETRY_SECONDS = 60.0
 OVERDUE_SHARE = 0.1
 OVERDUE_US_MIN = 60_000_000
@@ -223,7 +223,7 @@ class Retention:
         self.give_up_slots: Callable[[int], None] = lambda _: None
         self._held_by = ""
         self._base_lock = asyncio.Lock()
-        self._lent_until = 0.0
+        self._lent_until: dict[str, float] = {}  # by borrower
         self._oldest = (0, 0)
         self._retry_at = 0.0
         self._sealed = (0, 0)  # the Raft segment before which all are to be deleted, and the position at that time
@@ -483,7 +483,7 @@ class Retention:
             yield self._path.absolute()
 
     @asynccontextmanager
-    async def lend(self) -> AsyncIterator[str]:
+    async def lend(self, borrower: str) -> AsyncIterator[str]:
         """Lock the base snapshot and yield its directory, for transfer to another member.
 
         The base snapshot is the copy of the tables that stands in for the events removed from the journal. If the
@@ -502,7 +502,11 @@ class Retention:
                 yield str(path)
             finally:
                 remove_unfinished(self._path)
-                self._lent_until = time.monotonic() + LENT_SECONDS
+                self._lent_until[borrower] = time.monotonic() + LENT_SECONDS
+
+    def end_loan(self, borrower: str) -> None:
+        """Stop keeping events for a member that has fetched them. Overlapping loans would otherwise fill the disk."""
+        self._lent_until.pop(borrower, None)
 
     async def _prepare(self, beginning: RetentionPoint) -> bool:
         """Advance the base snapshot to `beginning`. Return True if the events before it can now be removed."""
@@ -554,7 +558,8 @@ class Retention:
             needs += self._storage_holds()
             if (lsn := self._slots_lsn()) is not None:
                 needs.append(RetentionHold(SLOT, lsn=lsn))
-        if time.monotonic() < self._lent_until:
+        self._lent_until = {name: until for name, until in self._lent_until.items() if time.monotonic() < until}
+        if self._lent_until:
             needs.append(RetentionHold("a member that is catching up from the base snapshot", lsn=log.first_lsn))
         return needs
 

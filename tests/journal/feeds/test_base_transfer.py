@@ -50,12 +50,17 @@ class Keeper:
     has_tables = True
 
     def __init__(self, disk: SimulatedDisk) -> None:
+        self.borrowers: set[str] = set()
         for name, content in FILES.items():
             disk.open(f"/base/{name}", create=True).write(content, 0)
 
     @asynccontextmanager
-    async def lend(self) -> AsyncIterator[str]:
+    async def lend(self, borrower: str) -> AsyncIterator[str]:
+        self.borrowers.add(borrower)
         yield "/base"
+
+    def end_loan(self, borrower: str) -> None:
+        self.borrowers.discard(borrower)
 
 
 def contents(disk: SimulatedDisk, directory: str) -> dict[str, bytes]:
@@ -122,6 +127,27 @@ def test_joining_member_receives_the_base_snapshot(is_witness: bool) -> None:
         assert begin_with_received(cluster.disks[3])
         joining = await cluster.start(3, joining=True)
         await is_like_the_others(cluster, joining)
+        await cluster.stop()
+
+    run(work())
+
+
+def test_a_loan_ends_when_its_borrower_has_fetched_the_events() -> None:
+    async def work() -> None:
+        cluster = Cluster(3, **OPTIONS)
+        await forgetful(cluster)
+        source, borrower, other = cluster.replicas.values()
+        assert isinstance(keeper := source.feeds.server.base, Keeper)
+        (peer,) = [each for each in other.transport.peers if each.name == source.name]
+        for reader, wanted, borrowers in (
+            (borrower, BaseWanted.FILES, {borrower.name}),
+            (other, BaseWanted.NOTHING, {borrower.name}),
+            (borrower, BaseWanted.NOTHING, set()),
+        ):
+            stream = FeedClient(reader.feeds.endpoint).open(peer, source.events.first_position, base=wanted)
+            assert [message async for message in stream]
+            await asyncio.sleep(1)
+            assert keeper.borrowers == borrowers
         await cluster.stop()
 
     run(work())
