@@ -21,17 +21,23 @@ Propose = Callable[[Proposal, Callback], None]
 
 
 def retrying(propose: Propose) -> Propose:
-    """Wrap `propose` so that it retries on NOT_LEADER for up to `LEADER_SECONDS_MAX`."""
+    """Wrap `propose` so that it retries on NOT_LEADER for up to `LEADER_SECONDS_MAX` from the first refusal.
+
+    A proposal that was sent to a lost leader is refused only after the election, which may take longer than that.
+    """
 
     def propose_with_retry(proposal: Proposal, callback: Callback) -> None:
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + LEADER_SECONDS_MAX
+        deadline = 0.0
 
         def answer(verdict: Verdict) -> None:
-            if verdict.outcome is Outcome.NOT_LEADER and loop.time() < deadline:
-                loop.call_later(LEADER_RETRY_SECONDS, propose, proposal, answer)
-            else:
-                callback(verdict)
+            nonlocal deadline
+            if verdict.outcome is Outcome.NOT_LEADER:
+                loop = asyncio.get_running_loop()
+                deadline = deadline or loop.time() + LEADER_SECONDS_MAX
+                if loop.time() < deadline:
+                    loop.call_later(LEADER_RETRY_SECONDS, propose, proposal, answer)
+                    return
+            callback(verdict)
 
         propose(proposal, answer)
 
