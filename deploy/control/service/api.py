@@ -39,7 +39,7 @@ from deploy.control.service.protocols import action_of, decode_form, query_error
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
 from frontend.http.app import request_logger
-from frontend.http.connections import HttpConnections
+from frontend.http.connections import CONNECTIONS, HttpConnections
 from frontend.http.lazy_listener import BACKLOG
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 from frontend.wire.auth.sigv4 import InvalidSignature, verify_request
@@ -220,6 +220,8 @@ class _Handler:
         if name in service.unsigned:
             entry.identify(key := await service.unsigned[name](decoded))
         with self._accounts.calling(key.account, CALLS_MAX):
+            # Otherwise a slow call would count as an idle connection, which other callers could evict.
+            request.app[CONNECTIONS].mark_authenticated(request, lambda: None)
             async with self._turn:  # one call starts per iteration, or hundreds of large policies would stall routing
                 await asyncio.sleep(0)
             return await service.call(

@@ -267,3 +267,29 @@ def test_calls_that_arrive_together_take_turns_with_other_work(tmp_path: Path) -
 
     asyncio.run(attack())
     assert len(set(iterations)) == len(iterations)
+
+
+def test_other_connections_do_not_evict_a_call_in_progress(tmp_path: Path) -> None:
+    settings, began, may_end = ServiceSettings(data_directory=str(tmp_path)), asyncio.Event(), asyncio.Event()
+    key = AccessKeys(settings.access_keys_file).create("tenant")
+
+    async def call(*_: object) -> dict[str, Any]:
+        began.set()
+        await may_end.wait()
+        return {}
+
+    async def attack() -> bytes:
+        listening = socket.create_server(("127.0.0.1", 0))
+        headers = sign_request(key.id, key.secret, settings.region, "POST", "http://x/cluster", b"{}")
+        head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        nodes = Mock(accounts=ClusterStore(settings).accounts)
+        async with serve_api(settings, Mock(regions=[], call=call), nodes, [listening], Mock()) as connections:
+            reader, writer = await asyncio.open_connection(*listening.getsockname())
+            writer.write(f"POST /cluster HTTP/1.1\r\nContent-Length: 2\r\n{head}\r\n{{}}".encode())
+            await began.wait()
+            connections.pending.displace()
+            may_end.set()
+            with contextlib.closing(writer):
+                return await reader.readline()
+
+    assert asyncio.run(attack()) == b"HTTP/1.1 200 OK\r\n"
