@@ -8,9 +8,12 @@ Two environment variables change every node that a test starts, and must not cha
 from __future__ import annotations
 
 import gc
+import os
+import time
 import zlib
 from collections.abc import Generator, Iterator
 from functools import partial
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
@@ -33,6 +36,9 @@ settings.load_profile("fuzz" if FUZZ else "any machine")
 
 LONG_FILES = ("tests/cluster/test_three_regions", "tests/compat/test_sql", "tests/metamorphic/test_histories")
 SHORT_FILES = ("tests/frontend/sql", "tests/frontend/types")
+LOAD_PER_CPU_MAX = 2.5
+LOAD_WAIT_SECONDS_MAX = 1800
+_begun_files: set[Path] = set()
 
 
 def _start_order(item: pytest.Item) -> tuple[bool, bool, int]:
@@ -67,6 +73,22 @@ def pytest_configure(config: pytest.Config) -> None:
         config.option.hypothesis_seed = str(SEED)
         # Hypothesis also draws the literals of all imported modules, which vary with earlier tests and each commit.
         pytest.MonkeyPatch().setattr("hypothesis.internal.conjecture.providers.is_local_module_file", lambda _: False)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Let workers beyond the number of CPUs begin a file of release tests only while the others leave CPU time.
+
+    A scenario's nodes and background clients use CPU time for as long as it runs, so an overloaded machine needs more
+    CPU time for the same tests. The wait precedes the test's timeout.
+    """
+    number, cpu_count = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]), os.cpu_count() or 1
+    if number >= cpu_count and item.config.option.markexpr == "release" and item.path not in _begun_files:
+        _begun_files.add(item.path)
+        deadline = time.monotonic() + LOAD_WAIT_SECONDS_MAX
+        while os.getloadavg()[0] > LOAD_PER_CPU_MAX * cpu_count and time.monotonic() < deadline:
+            time.sleep(5 * number)  # The workers must not all begin on the same measurement.
+    return (yield)
 
 
 def pytest_collection_finish() -> None:

@@ -389,10 +389,11 @@ def small_disk(directory: Path, megabytes: int) -> Iterator[Callable[[int], None
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("megabytes", [150, pytest.param(220, marks=pytest.mark.release)])
+@pytest.mark.parametrize("megabytes", [150, 220])
 def test_full_disk(tmp_path: Path, megabytes: int) -> None:
     with small_disk(tmp_path / "disk", megabytes) as resize:
-        server = Server(tmp_path / "disk/node")
+        # A node that may give up history slows its writer for many minutes first (see test_full_disk.py).
+        server = Server(tmp_path / "disk/node", retention_hours="0")
         server.log = tmp_path / "log"
         server.start()
         acknowledged = 0
