@@ -389,11 +389,12 @@ def small_disk(directory: Path, megabytes: int) -> Iterator[Callable[[int], None
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("megabytes", [150, 220])
-def test_full_disk(tmp_path: Path, megabytes: int) -> None:
+@pytest.mark.parametrize(("megabytes", "retention_hours"), [(150, "0"), (220, "0"), (48, "24")])
+@pytest.mark.timeout(1800)
+def test_full_disk(tmp_path: Path, megabytes: int, retention_hours: str) -> None:
+    """A node that may give up history slows its writer for minutes first, so its disk is smaller."""
     with small_disk(tmp_path / "disk", megabytes) as resize:
-        # A node that may give up history slows its writer for many minutes first (see test_full_disk.py).
-        server = Server(tmp_path / "disk/node", retention_hours="0")
+        server = Server(tmp_path / "disk/node", retention_hours=retention_hours)
         server.log = tmp_path / "log"
         server.start()
         acknowledged = 0
