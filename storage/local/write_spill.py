@@ -6,7 +6,8 @@
 A transaction keeps its writes in a dict until they reach `memory_bytes_max`. `SpilledWrites` then replaces the dict,
 and new keys go to disk. Spilled keys get sequence numbers, because an event lists its writes in their original order.
 The numbers also suffice to roll back new keys and to hide them from a statement that started earlier
-(`frontend.transaction.visibility`).
+(`frontend.transaction.visibility`). New keys reach RocksDB a group at a time, sorted, because an UPDATE adds them one
+by one, and a write batch costs several times as much as a key.
 
 A forked worker may read the files but not modify them, so it keeps all its writes in memory (`become_worker`). The
 process is never forked while code of this module is running (`frontend.offload.interruptible.PREEMPTIBLE`): a write
@@ -15,11 +16,13 @@ interrupted by the fork would be completed only in the worker.
 
 from __future__ import annotations
 
+import heapq
 import os
 import shutil
 import struct
 import weakref
 from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping, MutableMapping
+from functools import cache
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -53,10 +56,13 @@ _END = b"\xff" * 10
 _HEAD = struct.Struct(">BQ")
 _NUMBER = struct.Struct(">Q")
 GROUP_KEYS = 128
-_MEMTABLE_BYTES = 32 << 20
-_CACHE_BYTES, _BLOCK_BYTES = 32 << 20, 4 << 10  # RocksDB's defaults
+_BUFFER_BYTES_MIN, _BUFFER_BYTES_MAX = 4 << 20, 32 << 20  # of each memtable, and of the block cache
+_BLOCK_BYTES = 4 << 10
 _CHECK_BYTES = 256 << 10  # spilled between two checks of the free disk space
 _NEVER = 1 << 30
+
+_process_id = cache(os.getpid)  # Every spilled write asks for it.
+os.register_at_fork(after_in_child=_process_id.cache_clear)
 
 
 class Overflow:
@@ -83,7 +89,7 @@ class Overflow:
     @property
     def is_open(self) -> bool:
         """Check whether this process can spill. A forked worker cannot: it lacks RocksDB's background threads."""
-        return os.getpid() == self._process
+        return _process_id() == self._process
 
     def require_room(self, size_bytes: int = 0) -> None:
         """Raise OSError if spilling this much more would leave less than `free_bytes_min`."""
@@ -105,7 +111,8 @@ class Overflow:
         number = next(self._numbers)
         path = self._directory / str(number)
         path.mkdir(parents=True)
-        spilled = buffer.writes = self._spilled[number] = SpilledWrites(path, in_memory(buffer.writes))
+        buffer_bytes = min(max(self.memory_bytes_max // 2, _BUFFER_BYTES_MIN), _BUFFER_BYTES_MAX)
+        spilled = buffer.writes = self._spilled[number] = SpilledWrites(path, in_memory(buffer.writes), buffer_bytes)
         spilled.require_room = self.require_room
         buffer.bytes_max = 0  # makes every further write take the over-limit path
 
@@ -136,18 +143,18 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         require_room: Raises OSError if the disk is too full for more keys.
     """
 
-    def __init__(self, path: Path, memory: dict[bytes, Write]) -> None:
+    def __init__(self, path: Path, memory: dict[bytes, Write], buffer_bytes: int = _BUFFER_BYTES_MAX) -> None:
         options = Options(raw_mode=True)
         options.create_if_missing(True)
-        options.set_write_buffer_size(_MEMTABLE_BYTES)
+        options.set_write_buffer_size(buffer_bytes)
         options.set_max_write_buffer_number(4)
         options.set_memtable_prefix_bloom_ratio(0.02)  # most lookups are for new keys
         options.set_memtable_whole_key_filtering(True)
         options.set_max_open_files(-1)
         options.set_compression_type(DBCompressionType.lz4())
         # The default cache has locks, which a compaction could hold during a fork.
-        cache = Cache.new_hyper_clock_cache(_CACHE_BYTES, _BLOCK_BYTES)
-        options.set_block_based_table_factory(table_options(cache, _BLOCK_BYTES))
+        blocks = Cache.new_hyper_clock_cache(buffer_bytes, _BLOCK_BYTES)
+        options.set_block_based_table_factory(table_options(blocks, _BLOCK_BYTES))
         # Never stall writes for compaction. Reads tolerate the additional files.
         options.set_level_zero_slowdown_writes_trigger(_NEVER)
         options.set_level_zero_stop_writes_trigger(_NEVER)
@@ -163,11 +170,10 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self._value_bytes_max = 1  # of the longest value that was written to disk
         self.next_number = 0
         self._group: list[bytes] = []  # the keys of the latest sequence numbers, which have no record yet
+        self._pending: dict[bytes, bytes] = {}  # new keys that count as being on disk, but that RocksDB lacks so far
         self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by table or index prefix
         self._is_worker = False
-        first = WriteBatch(raw_mode=True)
-        first.put(_END, b"")
-        self._write(first)
+        self._write(self._batch({_END: b""}))
         self._finalizer = weakref.finalize(self, _remove, self._database, path, os.getpid())
         self._finalizer.atexit = False  # the next startup deletes leftover files
 
@@ -200,7 +206,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
     def _stored(self, key: bytes) -> bytes | None:
         if key > self._last.get(key[:_PLACE], b""):
             return None
-        found: bytes | None = self._database.get(key)
+        found: bytes | None = self._pending.get(key) or self._database.get(key)
         return found
 
     def __getitem__(self, key: bytes) -> Write:
@@ -222,7 +228,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             if stored is None:
                 self.add({key: write})
             else:
-                batch = WriteBatch(raw_mode=True)
+                batch = self._batch({})
                 batch.put(key, _HEAD.pack(write[1], _HEAD.unpack_from(stored)[1]) + write[0])
                 self._value_bytes_max = max(self._value_bytes_max, len(write[0]))
                 self._write(batch)
@@ -233,7 +239,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         if self._is_worker:
             self.memory[key] = (b"", ROLLED_BACK)
         elif self.memory.pop(key, None) is None:
-            batch = WriteBatch(raw_mode=True)
+            batch = self._batch({})
             batch.delete(key)
             self._write(batch)
             self._count -= 1
@@ -264,7 +270,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     def _read(self, keys: list[bytes]) -> Any:
         try:
-            return self._database.get(keys)
+            return [*map(self._pending.get, keys, self._database.get(keys))]
         except Exception as error:  # rocksdict raises plain Exception for all errors
             raise unreadable() from error
 
@@ -282,31 +288,29 @@ class SpilledWrites(MutableMapping[bytes, Write]):
     def add(self, entries: Mapping[bytes, Write]) -> range:
         """Spill writes of keys not yet in the buffer, and return their sequence numbers. Raises OSError."""
         assert not self._is_worker, "a forked worker must not write to the spill files"
-        batch = WriteBatch(raw_mode=True)
-        put, last = batch.put, self._last
+        added, last = {}, self._last
         number = first = self.next_number
         for key, (value, kind) in entries.items():
-            put(key, _HEAD.pack(kind, number) + value)
+            added[key] = _HEAD.pack(kind, number) + value
+            self._unchecked_bytes += len(key) + len(value)
             if len(value) > self._value_bytes_max:
                 self._value_bytes_max = len(value)
             number += 1
             place = key[:_PLACE]
             if key > last.get(place, b""):
                 last[place] = key
-        ungrouped = None
-        if len(self._group) + len(entries) >= GROUP_KEYS:
-            ungrouped = [*self._group, *entries]
-            for group in range(first // GROUP_KEYS, number // GROUP_KEYS):
-                put(_ORDER + _NUMBER.pack(group), msgspec.msgpack.encode(ungrouped[:GROUP_KEYS]))
-                del ungrouped[:GROUP_KEYS]
-        self._unchecked_bytes += batch.size_in_bytes()
-        if self._unchecked_bytes > _CHECK_BYTES:
-            self._unchecked_bytes = 0
-            self.require_room()
-        self._write(batch)
-        if ungrouped is None:
+        if len(self._group) + len(entries) < GROUP_KEYS and self._unchecked_bytes <= _CHECK_BYTES:
+            self._pending |= added
             self._group += entries
         else:
+            if self._unchecked_bytes > _CHECK_BYTES:
+                self._unchecked_bytes = 0
+                self.require_room()
+            ungrouped = [*self._group, *entries]
+            for group in range(first // GROUP_KEYS, number // GROUP_KEYS):
+                added[_ORDER + _NUMBER.pack(group)] = msgspec.msgpack.encode(ungrouped[:GROUP_KEYS])
+                del ungrouped[:GROUP_KEYS]
+            self._write(self._batch(added))
             self._group = ungrouped
         self.next_number = number
         self._count += number - first
@@ -321,8 +325,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             if self._is_worker:
                 self.memory.update(dict.fromkeys(keys, (b"", ROLLED_BACK)))
                 continue
-            batch = WriteBatch(raw_mode=True)
-            for key, stored in zip(keys, self._database.get(keys), strict=True):
+            batch = self._batch({})
+            for key, stored in zip(keys, self._read(keys), strict=True):
                 if stored is not None:
                     batch.delete(key)
                     self._count -= 1
@@ -335,7 +339,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         """
         found = {key: write for key, write in self.memory.items() if key >= low}
         size = sum([len(key) + len(value) for key, (value, _) in found.items()])
-        for key, stored in self._database.items(from_key=low):
+        for key, stored in heapq.merge(self._database.items(from_key=low), self._pending_between(low, _ORDER)):
             if key >= _ORDER or size > bytes_max:
                 break
             found[key] = (stored[_HEAD.size :], stored[0])
@@ -344,11 +348,22 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             del self[key]
         return found, size
 
+    def _batch(self, added: dict[bytes, bytes]) -> Any:
+        """Begin a batch for `_write`, with the pending keys and the `added` ones."""
+        batch, stored = WriteBatch(raw_mode=True), self._pending | added
+        for key in sorted(stored):
+            batch.put(key, stored[key])
+        return batch
+
     def _write(self, batch: Any) -> None:
         try:
             self._database.write(batch)
         except Exception as error:  # rocksdict raises plain Exception for all errors
             raise OSError(str(error)) from error
+        self._pending = {}
+
+    def _pending_between(self, low: bytes, high: bytes) -> list[tuple[bytes, bytes]]:
+        return sorted([pair for pair in self._pending.items() if low <= pair[0] < high])
 
     # ── ordered reads ──────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -361,7 +376,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             written: Returns the write of a key that the reader sees, or None. A forked worker cannot remove keys from
                 the disk, so this decides about those that it has changed.
         """
-        on_disk = _Range(self._database, low, high or _ORDER, number, self.memory, written, reverse=reverse)
+        pending = self._pending_between(low, high or _ORDER)
+        on_disk = _Range(self._database, pending, low, high or _ORDER, number, self.memory, written, reverse=reverse)
         return MergedScan(stored, on_disk, reverse=reverse)
 
     # ── forked workers and cleanup ─────────────────────────────────────────────────────────────────────────────────
@@ -403,6 +419,7 @@ class _Range:
     def __init__(
         self,
         database: Any,
+        pending: list[tuple[bytes, bytes]],
         low: bytes,
         high: bytes,
         number: int,
@@ -418,6 +435,8 @@ class _Range:
         self._high = high  # the iterator borrows it
         self._iterator = iterator_below(database, high)
         self._items = pairs_from(self._iterator, low, reverse=reverse)
+        if pending:
+            self._items = iter(heapq.merge(self._items, reversed(pending) if reverse else pending, reverse=reverse))
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
@@ -428,12 +447,13 @@ class _Range:
                 found.append((key, value[_HEAD.size :]))
             size += len(value)
             if read >= limit or size > limit * BYTES_PER_BATCH_ROW:
-                return found
+                break
+        else:
+            self.done = True
         try:
             self._iterator.status()
         except Exception as error:  # rocksdict raises plain Exception for all errors
             raise unreadable() from error
-        self.done = True
         return found
 
 
