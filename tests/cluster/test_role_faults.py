@@ -377,6 +377,11 @@ def test_sorted_loads_are_interrupted(tmp_path: Path, is_power_lost: bool) -> No
                 if is_acknowledged or value_of(gateway, "SELECT to_regclass('named')"):
                     assert_index_is_complete(gateway, "name")
                     execute("DROP INDEX named" if step < 2 else "ALTER INDEX named RENAME TO kept")
+            for step in range(3):
+                before = value_of(gateway, "SELECT sum(id) FROM t")
+                is_acknowledged = interrupt("ALTER TABLE t ALTER id TYPE int USING id + 1", step)
+                added = value_of(gateway, "SELECT sum(id) FROM t") - before
+                assert added == 40000 or (added == 0 and not is_acknowledged)
             execute("CREATE TABLE u (id int PRIMARY KEY, name text)")
             for step in range(3):  # These rows are staged and then moved, because their table can be read.
                 is_acknowledged = interrupt(f"INSERT INTO u {rows.format(step)}", step)

@@ -463,9 +463,11 @@ def _explain(client: Client, node: ast.Explain, arguments: Arguments) -> Steps:
 def _writes_last(node: ast.Statement) -> bool:
     """Check whether a DDL statement finishes all its reads before it writes rows and index entries."""
     if isinstance(node, ast.AlterTable):
+        if all(action.kind == "alter column type" for action in node.actions):  # They share one rewrite.
+            return True
         action, *others = node.actions
         if others or action.kind != "add constraint":
-            return False
+            return not others and action.kind == "add column"
         return action.constraint is not None and action.constraint.kind != "check"  # its functions may write
     return isinstance(node, ast.CreateIndex) or (isinstance(node, ast.Cluster) and node.relation is not None)
 

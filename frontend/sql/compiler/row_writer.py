@@ -182,9 +182,17 @@ class RowWriter:
     def insert_many(self) -> Callable[..., int]:
         """Return a function of (transaction, rows, context, row_kind=INSERT) that inserts a batch of rows.
 
-        Table rewrites pass MOVED. It does not check exclusion constraints (see `stores_batches`).
+        Rewrite jobs pass MOVED. It does not check exclusion constraints (see `stores_batches`).
         """
         return self._variant(_WriterSource.write_insert_many)
+
+    @cached_property
+    def moved_writes(self) -> Callable[..., list[NewWrite]]:
+        """Return a function of (transaction, rows, context) that prepares rewritten rows and lists their writes.
+
+        The caller must look for duplicate keys.
+        """
+        return self._variant(_WriterSource.write_moved)
 
     @cached_property
     def streamed_limit(self) -> RowLimit:
@@ -798,12 +806,7 @@ class _WriterSource:
             must_look = f"{key} < {check}.free or {key} in writes"
             return f"({key} in entries or ({check}.finds({key}) if {must_look} else not (skipped := skipped + 1)))"
 
-        each = "row" if self.table.row_key else "row, row_id"
-        with function.block(
-            f"for {each} in {'rows' if self.table.row_key else 'zip(rows, transaction.row_ids(len(rows)))'}:"
-        ):
-            self._prepare(function, "row", None)
-            function.line(f"key = {self._row_key('row', 'row_id')}")
+        with self._each_new_row(function):
             if self.table.row_key:
                 function.line(f"if {is_taken('key', 0)}: {self._duplicate(None, [], 'row', 'key')}")
             if self.writer.secondary or self.writer.inverted:
@@ -835,18 +838,34 @@ class _WriterSource:
 
     def _write_insert_private(self) -> None:
         """Generate `insert_many` for a table whose keys all contain a new row id and so cannot collide."""
-        encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
         function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
-        function.line("found = []; append = found.append")
-        with function.block("for row, row_id in zip(rows, transaction.row_ids(len(rows))):"):
-            self._prepare(function, "row", None)
-            function.line(f"key = {self._row_key('row', 'row_id')}")
-            function.line(f"append((key, {encode}(row), row_kind))")
-            self._append_entries(function, self.writer.secondary, self.writer.inverted)
-            self._evaluate(function, self.writer.without_entries)
+        self._list_writes(function, "row_kind")
         self._log_inserts(function, "_, value, kind in found")
         function.line("transaction.put_private(found)")
         function.finish("len(rows)")
+
+    def write_moved(self) -> None:
+        function = self._function("moved", ["transaction", "rows", "context"])
+        self._list_writes(function, str(MOVED))
+        function.finish("found")
+
+    @contextmanager
+    def _each_new_row(self, function: Function) -> Iterator[None]:
+        """Open a loop over `rows`, in which `row` is prepared and `key` is its key."""
+        each = "row in rows" if self.table.row_key else "row, row_id in zip(rows, transaction.row_ids(len(rows)))"
+        with function.block(f"for {each}:"):
+            self._prepare(function, "row", None)
+            function.line(f"key = {self._row_key('row', 'row_id')}")
+            yield
+
+    def _list_writes(self, function: Function, row_kind: str) -> None:
+        """Emit code that lists the writes of the new `rows` in `found`."""
+        encode = self.module.bind(checked_encoder(self.table.columns), "encode_row")
+        function.line("found = []; append = found.append")
+        with self._each_new_row(function):
+            function.line(f"append((key, {encode}(row), {row_kind}))")
+            self._append_entries(function, self.writer.secondary, self.writer.inverted)
+            self._evaluate(function, self.writer.without_entries)
 
     def _append_entries(
         self, function: Function, secondary: list[logical.BoundIndex], inverted: list[logical.BoundIndex]

@@ -54,6 +54,8 @@ def node() -> Node:
     node = Node()
     values = ", ".join([f"({n * 7 % ROWS}, 'x{n % 50}', {n % (ROWS - 1)})" for n in range(ROWS)])
     TestSession(node).execute(f"create table t (a int, b text, twice int); insert into t values {values}")
+    TestSession(node).execute("create table k (a int primary key, b text, u int unique); create index on k (b)")
+    TestSession(node).execute(f"insert into k values {values.replace(', 0)', ', null)', 1)}")
     return node
 
 
@@ -100,6 +102,9 @@ def overflow(tmp_path: Path) -> Overflow:
         ("create index on t (b, a) where a < 200", 200),
         ("create unique index on t (a)", ROWS),
         ("alter table t add primary key (a)", ROWS),
+        ("alter table k alter b type char(9)", 3 * ROWS),
+        ("alter table k alter a type bigint using -a, alter u type text", 3 * ROWS),
+        ("alter table k add g int generated always as (a + u) stored", 3 * ROWS),
     ],
 )
 def test_write_only_buffer_proposes_the_same_writes(node: Node, overflow: Overflow, sql: str, count: int) -> None:
@@ -189,6 +194,15 @@ def test_duplicates_in_different_sort_batches_are_detected(node: Node, sql: str,
     with pytest.raises(SqlError) as error:
         written(node, sql, is_unread=is_unread)
     assert (error.value.sqlstate, error.value.detail) == ("23505", "Key (twice)=(0) is duplicated.")
+
+
+@pytest.mark.parametrize("is_unread", [True, False])
+@pytest.mark.parametrize("column", ["a", "u"])
+def test_rewrite_reports_the_duplicate_that_it_creates(node: Node, column: str, *, is_unread: bool) -> None:
+    using = f"case {column} when 250 then 17 else {column} end"
+    with pytest.raises(SqlError) as error:
+        written(node, f"alter table k alter {column} type bigint using {using}", is_unread=is_unread)
+    assert (error.value.sqlstate, error.value.detail) == ("23505", f"Key ({column})=(17) is duplicated.")
 
 
 def test_deferrable_unique_constraint_detects_duplicates(node: Node) -> None:

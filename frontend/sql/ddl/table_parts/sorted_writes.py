@@ -28,12 +28,11 @@ _key, _kind = itemgetter(0), itemgetter(2)
 
 
 class DuplicateKey(Exception):
-    """Two writes have the same key. `others` maps key to value for the writes in the same chunk."""
+    """Two writes have the same key."""
 
-    def __init__(self, write: Write, others: list[Write]) -> None:
+    def __init__(self, write: Write) -> None:
         super().__init__()
         self.write = write
-        self.others = {key: value for key, value, _ in others}
 
 
 class SortedWrites:
@@ -80,7 +79,7 @@ class SortedWrites:
         if transaction.buffer.bytes + self._bytes > limit:
             raise transaction_too_large(transaction.buffer.bytes + self._bytes, limit)
         self._end_run()
-        if self._sort.is_full and overflow is not None:
+        if overflow is not None and (self._sort.is_full or self._sort.memory_bytes > overflow.memory_bytes_max):
             with disk_errors():
                 overflow.require_room(self._sort.memory_bytes)
                 yield from self._sort.spill(overflow.new_file)
@@ -114,7 +113,7 @@ class SortedWrites:
                 if self._may_collide:
                     keys = [last, *map(_key, writes)]
                     for again in compress(writes, map(eq, keys, keys[1:])):
-                        raise DuplicateKey(again, writes)
+                        raise DuplicateKey(again)
                     last = keys[-1]
                 if may_pack and writes:
                     sizes = _sizes_of(writes)

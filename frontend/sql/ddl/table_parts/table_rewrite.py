@@ -10,7 +10,9 @@ foreign key also locks the rows that it references. A constraint that writers en
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from itertools import repeat
+from contextlib import contextmanager
+from functools import partial
+from itertools import chain
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -35,7 +37,7 @@ from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
-from frontend.transaction.limits import TransactionTooLarge
+from frontend.transaction.limits import TransactionTooLarge, disk_errors
 from frontend.transaction.lock_modes import DDL_SHARE
 from frontend.transaction.schema_checks import row_range
 from frontend.transaction.transaction import KEY_SHARE, make_readable
@@ -213,12 +215,6 @@ def as_owner(
 
 
 def _build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
-    writes = SortedWrites(
-        environment.transaction,
-        # Otherwise the entries are read again below.
-        is_unread=(index.exclusive or not index.unique) and not index.operators and not is_temporary(table.oid),
-        may_collide=index.unique,
-    )
     scanner = table_writer(environment, table).scanner(index.oid)
     nulls: list[bytes] = []  # The first row with a NULL in the primary key.
 
@@ -228,42 +224,79 @@ def _build_index(environment: DdlEnvironment, table: Table, index: Index) -> Wor
             nulls.append(pairs[[*map(_kind, found)].index(ENTRY_PUT)][1])
         return found
 
-    yield from _write_scanned(environment, table, table, scan, writes)
-    yield from check_distinct(environment, table, index)
+    with _indexing(environment):
+        yield from _write_scanned(environment, table, table, scan, [index])
     if nulls:  # Checked last, because PostgreSQL reports duplicates first.
         row = table_decoder(table.columns)(nulls[0])
         number = min([part.number for part in index.key if row[part.number - 1] is None])
         raise contains_null(environment, table, table.columns[number - 1])
 
 
-def _write_scanned(
-    environment: DdlEnvironment, before: Table, after: Table, scan: Scanner, writes: SortedWrites
-) -> Work:
-    """Scan `before` and write the output of `scan`: the entries of a new index of `after`, or all its rows."""
-    transaction, context, draft = environment.transaction, environment.context, environment.draft
-    room_bytes = environment.room_bytes()
+@contextmanager
+def _indexing(environment: DdlEnvironment) -> Iterator[None]:
+    draft = environment.draft
     try:
         draft.is_indexing = True
+        yield
+    finally:
+        draft.is_indexing = False
+
+
+def _write_scanned(
+    environment: DdlEnvironment, before: Table, after: Table, scan: Scanner, indexes: list[Index]
+) -> Work:
+    """Scan `before`, and write and check the output of `scan`: the entries of `indexes`, and any rows of `after`.
+
+    Rows are sorted apart from entries, because they usually ascend already.
+    """
+    transaction, context, buffer = environment.transaction, environment.context, environment.transaction.buffer
+    room_bytes, is_rewrite = environment.room_bytes(), after.storage != before.storage
+    is_read = is_temporary(after.oid) or any(each.operators or (each.unique and not each.exclusive) for each in indexes)
+    may_collide = any(each.unique and not each.holds_rows for each in indexes)
+    rows = SortedWrites(transaction, is_unread=not is_read)
+    entries = SortedWrites(transaction, is_unread=not is_read, may_collide=may_collide)
+    _begin_scan(environment, before)
+    # A function that `scan` calls may write, and then it or a deferred check may read any of the writes.
+    write_only, buffer.write_only, size_bytes = buffer.write_only, None, buffer.bytes
+    try:
         for pairs in _stored_rows(environment, before):
-            for _ in writes.add(scan(transaction, pairs, context)):
-                yield _YIELD
-            if transaction.buffer.bytes + writes.size_bytes > room_bytes:
-                raise _too_large(before, room_bytes, is_rewrite=after.storage != before.storage)
+            found = scan(transaction, pairs, context)
+            if is_rewrite:
+                yield from (_YIELD for _ in rows.add([write for write in found if write[2] == MOVED]))
+                found = [write for write in found if write[2] != MOVED]
+            yield from (_YIELD for _ in entries.add(found))
+            if buffer.bytes + rows.size_bytes + entries.size_bytes > room_bytes:
+                raise _too_large(before, room_bytes, is_rewrite=is_rewrite)
             yield _YIELD
-        for _ in writes.write():
+        if buffer.bytes == size_bytes:
+            buffer.write_only = write_only
+        for _ in chain(rows.write(), entries.write()):
             yield _YIELD
     except DuplicateKey as duplicate:
         key, value, _ = duplicate.write
-        indexes = environment.draft.catalog.indexes_of(after)
-        index = next(
-            index for index in indexes if keys.prefix(after.storage, index.index_id) == key[: keys.PREFIX_LENGTH]
-        )
-        row_key = keys.prefix(after.storage, 0) + value
-        stored = value if index.holds_rows else duplicate.others.get(row_key) or transaction.get(row_key)
-        raise not_unique(environment, after, index, table_decoder(after.columns)(stored or b"")) from None
+        index = next(each for each in indexes if key.startswith(keys.prefix(after.storage, each.index_id)))
+        if not index.holds_rows:
+            value = yield from _written_row(transaction, keys.prefix(after.storage, 0) + value)
+        raise not_unique(environment, after, index, table_decoder(after.columns)(value)) from None
     finally:
-        draft.is_indexing = False
-        writes.close()
+        rows.close()
+        entries.close()
+    for index in indexes:
+        yield from check_distinct(environment, after, index)
+
+
+def _written_row(transaction: Transaction, key: bytes) -> Generator[Batch, None, bytes]:
+    """Return the row under `key`, even if it is in the write-only buffer."""
+    if (stored := transaction.get(key)) is not None:
+        return stored
+    assert transaction.buffer.write_only is not None
+    with disk_errors():
+        for writes in transaction.buffer.write_only.written():
+            for written, value, _ in writes:
+                if written == key:
+                    return value
+            yield _YIELD
+    raise AssertionError("an index entry has no row")
 
 
 def check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
@@ -465,23 +498,18 @@ def _rewrite_rows(
     copier, room_bytes = environment.copier, environment.room_bytes()
     if copier is None and table_bytes(transaction.store, transaction.snapshot, before) > room_bytes:
         raise _too_large(before, room_bytes, is_rewrite=True)
+    indexes = [index for index in environment.draft.catalog.indexes_of(after) if index.is_maintained]
     if transform is None:
-        # If two rows collide in a secondary unique index, one of them is read again. Such rows can exist if that index
-        # was never completed.
-        indexes = [index for index in environment.draft.catalog.indexes_of(after) if index.is_maintained]
-        is_unread = all(
-            index.exclusive if index.holds_rows else not (index.unique or index.operators) for index in indexes
-        )
-        writes = SortedWrites(transaction, is_unread=is_unread and not is_temporary(after.oid))
-        yield from _write_scanned(environment, before, after, writer.scanner(None), writes)
-        for index in indexes:
-            yield from check_distinct(environment, after, index)
+        with _indexing(environment):
+            yield from _write_scanned(environment, before, after, writer.scanner(None), indexes)
         return
     width = len(after.columns)
     places = [column.number - 1 for column in after.columns if column.not_null and not column.dropped]
     decode = table_decoder(before.columns)
-    chunks = copier.chunks(before, after) if copier else zip(repeat(transaction), _stored_rows(environment, before))
-    for target, pairs in chunks:
+
+    def rewrite(
+        write: Callable[..., Result], target: Transaction, pairs: list[tuple[bytes, bytes]], context: Context
+    ) -> Result:
         with context.acting_as(role), environment.draft.showing(visible or environment.draft.catalog):
             rows = [transform(decode(value)) for _, value in pairs]
         for row in rows:
@@ -489,11 +517,18 @@ def _rewrite_rows(
         null = _first_null(rows, places)
         try:
             with context.settings_undone():  # The owner's functions must not change what `transform` calls next.
-                writer.insert_many(target, rows if null is None else rows[: null[0]], context, MOVED)
+                result = write(target, rows if null is None else rows[: null[0]], context)
         except SqlError as error:
             raise while_rewriting(error, after) from None
         if null is not None:
             raise contains_null(environment, after, after.columns[null[1]])
+        return result
+
+    if copier is None:
+        yield from _write_scanned(environment, before, after, partial(rewrite, writer.moved_writes), indexes)
+        return
+    for batch, pairs in copier.chunks(before, after):
+        rewrite(partial(writer.insert_many, row_kind=MOVED), batch, pairs, context)
         if transaction.buffer.bytes > room_bytes:
             raise _too_large(before, room_bytes, is_rewrite=True)
         yield _YIELD
@@ -504,7 +539,7 @@ def _rewrite_rows(
 def _first_null(rows: list[Row], places: list[int]) -> tuple[int, int] | None:
     """Return (row index, column index) of the first NULL in the columns `places`, or None."""
     for place in places:
-        if any(row[place] is None for row in rows):
+        if [row for row in rows if row[place] is None]:
             return min((at, where) for at, row in enumerate(rows) for where in places if row[where] is None)
     return None
 

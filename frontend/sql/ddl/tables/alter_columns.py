@@ -38,6 +38,7 @@ from frontend.sql.parser import ast
 from frontend.sql.planner.statistics import forget_columns
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE
+from frontend.transaction.transaction import make_readable
 from frontend.types import oids
 from frontend.types.representations import checked_value
 from storage.catalog.objects import AnyView, CatalogObject, Column, Constraint, Index, Routine, Sequence, Table, View
@@ -77,6 +78,7 @@ def _add_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     column = with_default(environment, whole, column, defined.default)
     whole = with_column(whole, column)
     for node in table_constraints(defined.constraints):
+        yield from _stay_readable(environment)
         if node.kind == "primary key":
             if table.primary_key is not None:
                 raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
@@ -85,6 +87,12 @@ def _add_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     yield from fill_new_column(environment, table, whole, column)
     for node in table_constraints(defined.constraints):
         yield from constraints.add_constraint(environment, oid, node, fresh=False)
+
+
+def _stay_readable(environment: DdlEnvironment) -> Work:
+    """Do without the write-only buffer, because the statement reads rows or calls functions outside its rewrite."""
+    for _ in make_readable(environment.transaction):
+        yield []
 
 
 def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Work:
@@ -102,6 +110,7 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
         volatility = expressions.volatility_of_text(environment, default, column)
         compute = expressions.row_function(environment, [default], after, [column])
         if volatility != "v":
+            yield from _stay_readable(environment)
             try:
                 value = compute([None] * len(after.columns))[0]
             except SqlError:  # A domain rejects the value. That is an error only if the table has rows.
@@ -356,6 +365,8 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
     for child, constraint in references.values():
         parents = subtree(draft.catalog, draft.catalog.table(constraint.foreign_table))
         environment.lock_tables([draft.catalog.table(child), *parents], ACCESS_EXCLUSIVE)
+    if references or not is_rewritten:
+        yield from _stay_readable(environment)
     if not is_rewritten:
         draft.put(after)
         for check in after.constraints:

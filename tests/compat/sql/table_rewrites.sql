@@ -1,0 +1,32 @@
+-- Rewrites that sort their writes, and the statements and functions that read them before COMMIT.
+create table parent (id int primary key, code int unique, note text);
+create index on parent (lower(note));
+insert into parent select i, 5000 - i, 'N' || i % 7 from generate_series(1, 4500) i;
+alter table parent alter code type bigint using greatest(code, 501);
+alter table parent alter id type bigint using least(id, 4499);
+alter table parent alter id type bigint using -id, alter code type numeric;
+select * from parent where code = 4000;
+select count(*), min(id) from parent where lower(note) = 'n3';
+delete from parent where id < -40;
+create table child (id int references parent, slot int unique deferrable);
+insert into child select -i, i from generate_series(1, 40) i;
+alter table parent alter id type int using id - 1;
+alter table parent alter id type int;
+alter table child alter id type bigint using id + 1;
+alter table child alter slot type bigint using least(slot, 39);
+alter table parent add twice int generated always as (id * 2) stored unique;
+alter table parent add low int generated always as (id + 1) stored check (low < 0);
+alter table parent add number serial;
+select count(distinct number), sum(twice) from parent;
+-- A function reads its own writes, and a deferred foreign key reads the rewritten rows.
+create table big (id int primary key, number int);
+insert into big select generate_series(1, 4500);
+create table calls (n int references big initially deferred);
+create table plain (n int);
+create function counted() returns bigint language sql as 'insert into plain select generate_series(1, 2); select count(*) from plain';
+create function referring() returns int language sql as 'insert into calls values (7) returning n';
+alter table big alter number type bigint using case when id = 9 then referring() end;
+select * from calls;
+alter table parent add seen bigint default counted();
+alter table parent alter number type bigint using counted();
+select max(seen), max(number) from parent;
