@@ -6,6 +6,9 @@
 
 For each step and server, the table shows the CPU time of the server's processes, background work included, and the
 client's elapsed time, both in µs per row. Values are random, so that no cache of converted values hides their cost.
+The last lines give the CPU time of the whole run, which includes background work that began after its step was
+measured, and the peak resident memory of the main process, which says little about PostgreSQL. Each server sorts text
+by its default collation: PostgreSQL by bytes, and Boreal with ICU.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from loadtest.builds import checkout, wait_until_idle
 from loadtest.compare import boreal_server, build_server, postgresql_server
 from loadtest.cpu_time import Times, cpu_time_seconds
 from loadtest.postgresql import client
+from loadtest.single_node import memory_bytes
 from loadtest.target import Target
 
 COLUMNS = (
@@ -95,6 +99,12 @@ def insert(target: Target, rows: int, _: Path) -> None:
         _execute(target, f"INSERT INTO inserted VALUES {values}")
 
 
+def export(target: Target, rows: int, _: Path) -> None:
+    """Read the first table with COPY TO. In a small database, pg_dump mostly queries the system catalogs."""
+    command = [client("psql"), *target.options, "-Xc", "COPY copied TO STDOUT", "postgres"]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+
+
 def dump(target: Target, rows: int, directory: Path) -> None:
     """Dump the whole database with pg_dump, in the custom format."""
     file = directory / target.name
@@ -141,6 +151,7 @@ STEPS = PUBLISHED_STEPS | {
     "UPDATE of an indexed column": _sql("UPDATE indexed SET customer = customer + 1", "VACUUM indexed"),
     "Table rewrite": _sql("ALTER TABLE indexed ALTER customer TYPE bigint"),
     "DELETE of half the rows": _sql("DELETE FROM indexed WHERE is_open", "VACUUM indexed"),
+    "COPY TO": export,
 }
 """VACUUM is PostgreSQL's background work, which would otherwise fall into a later step."""
 
@@ -173,6 +184,7 @@ def main() -> None:
         targets = [stack.enter_context(server) for server in servers]
         print(f"{'':38}", *[f"{target.name + ': CPU':>16} {'wall':>7} {'ratio':>6}" for target in targets])
         ratios, scale = [], 1e6 / given.rows
+        began = [cpu_time_seconds(target.process) for target in targets]
         for name, step in STEPS.items():
             times = [measure(step, target, given.rows, directory) for target in targets]
             ratios.append([each.processor / max(times[0].processor, 0.001) for each in times])
@@ -182,6 +194,9 @@ def main() -> None:
             ]
             print(f"{name:38}", *cells, flush=True)
         print(f"{'median':38}", *[f"{statistics.median(column):31.1f}" for column in zip(*ratios, strict=True)])
+        totals = [cpu_time_seconds(target.process) - start for target, start in zip(targets, began, strict=True)]
+        print(f"{'whole run':38}", *[f"{total * scale:16.1f} {total / totals[0]:14.1f}" for total in totals])
+        print(f"{'peak memory, MiB':38}", *[f"{memory_bytes(each.process, 'VmHWM') >> 20:31}" for each in targets])
 
 
 if __name__ == "__main__":
