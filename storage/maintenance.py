@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 
-from journal.errors import CorruptData
+from journal.errors import NodeFatal
 from journal.runtime.lifecycle import Lifetime
+from storage.optimizations import ENABLED
 from storage.view import StorageView
 from storage.view_files import ROOM_BYTES
 
@@ -17,6 +18,9 @@ COLLECT_PAUSE_SECONDS = 0.01
 ARCHIVE_INTERVAL_SECONDS = 0.5
 ARCHIVE_AFTER_US = 1_000_000
 """Minimum age before a superseded version is archived. Change streams that keep up read recently superseded ones."""
+
+POSTPONED_FILES_MAX = 8
+"""Number of new files at which postponed compactions resume. Large transactions wait only at `LEVEL0_FILES_MAX`."""
 
 
 async def maintain(
@@ -42,7 +46,15 @@ async def maintain(
     def oldest() -> int:
         return min(oldest_snapshot(), view.snapshot)
 
+    def is_bulk() -> bool:
+        commit_ts = view.layers.large_commit_ts
+        is_recent = commit_ts > 0 and abs(wall_us() - commit_ts) <= ARCHIVE_AFTER_US
+        return is_recent or view.layers.has_large_layer or (has_more and 0 < view.garbage.archived_us <= commit_ts)
+
+    has_more, compactions = False, schedule_compactions(view, is_bulk)
+
     def archive() -> None:
+        nonlocal has_more
         if failed.done() or view.is_closed:  # the view may be closed before the task has seen its cancellation
             return
         try:
@@ -51,7 +63,8 @@ async def maintain(
             # A snapshot does not read what its own commit has superseded, so an idle node archives its last commit too.
             if not (has_more or view.layers.is_moving_to_file):
                 has_more = view.archive(min(wall_us() - ARCHIVE_AFTER_US, oldest() + 1))
-        except CorruptData as error:
+            next(compactions)
+        except NodeFatal as error:
             failed.set_exception(error)
             return
         if has_more and not view.is_behind:  # large rows can be archived faster than RocksDB flushes them
@@ -69,9 +82,39 @@ async def maintain(
             # Recheck the oldest snapshot before each batch: an AS OF read may have started since the previous one.
             while limit > 0 and view.collect(min(limit, oldest() + 1), COLLECT_KEYS):  # noqa: ASYNC110 - a pause between slices
                 await asyncio.sleep(COLLECT_PAUSE_SECONDS)
-            free_space(view)
+            if view.files.is_postponing:
+                view.release_iterators()
+            else:
+                free_space(view)
     finally:
-        failed.cancel()
+        if failed.cancel() and not view.is_closed:
+            view.files.postpone_compactions(False)
+
+
+def schedule_compactions(view: StorageView, is_bulk: Callable[[], bool]) -> Iterator[None]:
+    """Postpone compactions while a large transaction `is_bulk`: staged, moved or archived. Each `next` checks once.
+
+    Each of those phases deletes what the one before it has written or superseded, so a compaction in between would
+    rewrite keys that are about to go, together with all tables whose keys lie between them.
+    """
+    files = view.files
+
+    def is_busy(*properties: str) -> bool:
+        return files.is_compacting or any(files.rocksdb_property(f"rocksdb.{name}") for name in properties)
+
+    while True:
+        # Earlier work ends first, or a sustained load would keep the lower levels from ever being compacted.
+        if ENABLED.sorted_loads and is_bulk() and not is_busy("compaction-pending", "num-running-compactions"):
+            files.postpone_compactions(True)
+            while is_bulk() and files.level0_files < POSTPONED_FILES_MAX:
+                yield
+            if not is_bulk():
+                view.layers.deleted.end_round()  # The deletions are known to have subsided.
+                free_space(view)
+            while is_busy("num-immutable-mem-table") and files.level0_files < POSTPONED_FILES_MAX:
+                yield
+            files.postpone_compactions(False)
+        yield
 
 
 def free_space(view: StorageView) -> None:

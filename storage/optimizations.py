@@ -130,10 +130,10 @@ class Switches:
         single_row_changes: an UPDATE or DELETE does not hide its own writes from its scan. That is its only scan, and
             looks up one unique key; it calls no routine and does not use xmin.
         narrow_updates: UPDATE skips NOT NULL constraints and indexes. They use no assigned column.
-        write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
-            which does not read them, and their keys are distinct.
-        sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend
-            within one table or index.
+        write_only_buffers: COPY, index builds and rewrites pack their writes eagerly. The transaction ends with the
+            statement, which does not read them, and their keys are distinct.
+        sorted_loads: a storage view writes the keys of a large transaction to SST files, ingests them, and compacts
+            them together afterward. They ascend within one table or index.
         derived_indexes: each storage view computes the entries of a new index from its own rows. The keys are plain
             columns without a collation, the transaction ends with the statement, and there are no storage nodes.
         clustered_keys: store rows under their primary key instead of a row id. The table is empty or is being

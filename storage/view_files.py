@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -26,7 +27,9 @@ from storage.encoding.table_files import table_options
 from storage.encoding.versions import FILTERED_LENGTH, failure, read_options
 
 _DELETED_WINDOW = 4096
+_LAST_LEVEL = 6
 FLUSH_POLL_SECONDS = 0.02
+_FLUSH_POLLS_MAX = 150
 RECLAIM_SECONDS = 10
 _DEFAULT_TTL_SECONDS = 30 * 86_400
 BLOCK_BYTES = 8 << 10
@@ -99,11 +102,13 @@ class ViewFiles:
 
     Attributes:
         database: The handle. It lacks the events that the storage view buffers (`StorageView.written_database`).
+        is_postponing: RocksDB starts no compactions by itself (`postpone_compactions`).
     """
 
     def __init__(self, path: Path, block_cache: Cache, write_buffer_bytes: int) -> None:
         self._path = path
         self._compactions: list[threading.Thread] = []
+        self.is_postponing = False
         self.options = options = _options(block_cache, write_buffer_bytes)
         try:
             # Without `column_families`, an existing database is opened with the options in its own options file and an
@@ -122,8 +127,12 @@ class ViewFiles:
     @property
     def is_behind(self) -> bool:
         """Check whether RocksDB has a flush or compaction backlog, so that bulk writers should wait. Costs 2 µs."""
-        files = int(self.database.property_value("rocksdb.num-files-at-level0") or 0)
-        return files >= LEVEL0_FILES_MAX or self.rocksdb_property("rocksdb.num-immutable-mem-table") > 1
+        return self.level0_files >= LEVEL0_FILES_MAX or self.rocksdb_property("rocksdb.num-immutable-mem-table") > 1
+
+    @property
+    def level0_files(self) -> int:
+        """Return the number of files that have not been compacted yet."""
+        return int(self.database.property_value("rocksdb.num-files-at-level0") or 0)
 
     @property
     def memtable_bytes(self) -> int:
@@ -142,17 +151,42 @@ class ViewFiles:
         """Check whether work from `start_compaction` is still running."""
         return any(thread.is_alive() for thread in self._compactions)
 
+    def postpone_compactions(self, is_postponing: bool) -> None:
+        """Stop or resume RocksDB's own compactions. A change blocks for a few fsyncs, and may raise NodeFatal."""
+        if is_postponing != self.is_postponing:
+            self.is_postponing = is_postponing
+            self._set_option("disable_auto_compactions", str(is_postponing).lower())
+
+    def _set_option(self, name: str, value: str) -> None:
+        try:
+            self.database.set_options({name: value})
+        except Exception as error:
+            raise failure(self._path, error) from error
+
     def start_compaction(
         self, ranges: Sequence[tuple[bytes | None, bytes | None]], last_level: BottommostLevelCompaction | None = None
     ) -> None:
-        """Start rewriting the files of these (first key, last key) ranges, one after the other. None is no bound."""
-        options = CompactOptions()
-        options.set_exclusive_manual_compaction(False)
-        options.set_bottommost_level_compaction(last_level or BottommostLevelCompaction.force_optimized())
+        """Start rewriting the files of these (first key, last key) ranges, one after the other. None is no bound.
+
+        By default, a file of the last level is rewritten only if newer files overlap it or it has deleted keys.
+        """
+
+        def compact(low: bytes | None, high: bytes | None, mode: BottommostLevelCompaction) -> None:
+            options = CompactOptions()
+            options.set_exclusive_manual_compaction(False)
+            options.set_bottommost_level_compaction(mode)
+            self.database.compact_range(low, high, options)
 
         def run() -> None:
+            for _ in range(_FLUSH_POLLS_MAX):  # The file of a running flush would cause a second compaction.
+                if not self.rocksdb_property("rocksdb.num-immutable-mem-table"):
+                    break
+                time.sleep(FLUSH_POLL_SECONDS)
             for low, high in ranges:
-                self.database.compact_range(low, high, options)
+                compact(low, high, last_level or BottommostLevelCompaction.skip())
+            for file in self.database.live_files():  # A file that overlaps no other has been moved down unchanged.
+                if file["level"] == _LAST_LEVEL and file["num_deletions"]:
+                    compact(file["start_key"], file["end_key"], BottommostLevelCompaction.force_optimized())
 
         thread = threading.Thread(target=run, daemon=True)
         thread.start()
@@ -175,10 +209,7 @@ class ViewFiles:
         """
         for pause_seconds, ttl_seconds in ((2, 1), (RECLAIM_SECONDS, _DEFAULT_TTL_SECONDS)):
             await asyncio.sleep(pause_seconds)  # RocksDB compares whole seconds, and only when something changes
-            try:
-                self.database.set_options({"ttl": str(ttl_seconds)})
-            except Exception as error:
-                raise failure(self._path, error) from error
+            self._set_option("ttl", str(ttl_seconds))
 
     def close(self) -> None:
         """Close the database, and interrupt its compactions. Raises NodeFatal."""

@@ -72,6 +72,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "storage.cache.row_pages": {"ROWS_MIN": 1},
     "storage.cache.read_cache": {"EVENT_WRITES_MAX": 20},
     "storage.cache.recent_writes": {"KEYS_MAX": 30},
+    "storage.mvcc.staged_writes": {"LARGE_LAYER_BYTES": 8192},
     "storage.mvcc.sorted_loads": {"LOAD_BYTES_MIN": 8192, "FILE_BYTES_MAX": 65536},
     "storage.mvcc.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2},
 }

@@ -301,6 +301,11 @@ class Usage:
         """Check whether work has been collected since the last `take_unsaved`."""
         return bool(self._unsaved)
 
+    @property
+    def is_costly_to_measure(self) -> bool:
+        """Check whether `measure_stored` would read the rows of a large transaction, which archiving is about to do."""
+        return self._view.files.is_postponing
+
     def measure_stored(self) -> Generator[None, None, dict[str, int]]:
         """Return the logical size in bytes of each database, by name. Yields every few milliseconds."""
         names = {oid: catalog.database.name for oid, catalog in self._view.catalogs.by_database.items()}

@@ -108,12 +108,12 @@ def _each(function: Callable[[Any], Any], values: Sequence[Any]) -> Sequence[Any
 
 def _convert(usual: Callable[[Any], list[Any]], general: ColumnReader, column: Sequence[Any]) -> Sequence[Any]:
     """Convert the values other than NULL with `usual`, or the column with `general` if that rejects any of them."""
-    given = [value for value in column if value is not None] if None in column else column
+    given = column if all(column) else [value for value in column if value is not None]
     try:
         found = usual(given) if given else []
     except (ValueError, OverflowError, msgspec.DecodeError):
         return general(column)
-    if given is column:
+    if len(given) == len(column):
         return found
     rest = iter(found)
     return [None if value is None else next(rest) for value in column]

@@ -88,6 +88,9 @@ A storage view replaces the kinds PIECE and DERIVE before it stores anything.
 ROWS_PER_STEP = 500
 """Maximum number of rows moved per step, which takes one to two milliseconds."""
 
+LARGE_LAYER_BYTES = 1 << 20
+"""Size from which compactions wait for a layer's move and archiving (`storage.maintenance.schedule_compactions`)."""
+
 _LOADS_MAX = 16
 """A run continues a load only if it is at least one part in this many of its batch, which bounds the open files."""
 
@@ -106,7 +109,7 @@ decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 class _Staged:
     """The staged writes of one uncommitted transaction."""
 
-    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "loaders", "loading", "prefix", "sizes", "tally")
+    __slots__ = ("catalog", "is_in_place", "joiner", "layer_bytes", "loaders", "loading", "prefix", "sizes", "tally")
 
     def __init__(self, number: int) -> None:
         self.prefix = _prefix(number)
@@ -115,7 +118,7 @@ class _Staged:
         self.tally: Counter[bytes] = Counter()  # see storage.mvcc.row_counts
         self.sizes: defaultdict[bytes, int] = defaultdict(int)  # see storage.mvcc.logical_sizes
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly
-        self.has_layer = False  # some rows went to the layer
+        self.layer_bytes = 0
         self.loaders: dict[bytes, SortedLoader] = {}  # by table or index prefix
         self.loading: set[bytes] = set()  # the prefixes in the latest batch; only their loaders may have pending keys
 
@@ -140,6 +143,7 @@ class StagedWrites:
         direct_loaders: Maps each directly loaded prefix to the id of the uncommitted transaction that is loading it.
         deleted: Counts what this object and the garbage collector delete.
         moved_bytes: How much of the oldest layer has been moved, and so is stored twice.
+        large_commit_ts: The commit timestamp (µs) of the last layer of at least `LARGE_LAYER_BYTES`, or 0.
     """
 
     def __init__(self, database: Any, options: Options, is_known: Callable[[bytes], bool]) -> None:
@@ -151,7 +155,7 @@ class StagedWrites:
         self.deleted = DeletedRanges()
         self._count = 0
         self._moving: Any = None  # an iterator over the steps of the oldest layer
-        self._moved = self.moved_bytes = 0
+        self._moved = self.moved_bytes = self.large_commit_ts = 0
         self._mover, self._mover_place = SortedLoader(database, options, "move"), b""
         self._loaded_bytes: dict[bytes, Sizes] = {}  # by published layer, unless it is from before a restart
         self.store = VersionedStore(database)
@@ -223,7 +227,7 @@ class StagedWrites:
             stored = [prefix + key for key in written]
             marked = [*map(add, values, [_KIND_BYTES[kind] for kind in kinds])]
             size = loader.add(stored, marked, may_load=may_load) - (len(prefix) + 1) * len(stored)
-            staged.has_layer = True
+            staged.layer_bytes += size + len(prefix) * len(stored)
         if len(deleted) < len(written):
             staged.sizes[place] += total_of(len(written) - len(deleted), size - sum(map(len, deleted)))
 
@@ -296,6 +300,12 @@ class StagedWrites:
         """Check whether `stage` has stored uncommitted writes for any transaction."""
         return bool(self._staged)
 
+    @property
+    def has_large_layer(self) -> bool:
+        """Check whether a layer of at least `LARGE_LAYER_BYTES` is being staged or has yet to be moved."""
+        is_unmoved = any(layer.commit_ts == self.large_commit_ts for layer in self.store.layers)
+        return is_unmoved or any(staged.layer_bytes >= LARGE_LAYER_BYTES for staged in self._staged.values())
+
     def uncommitted(self) -> set[int]:
         """Return the ids of the transactions for which `stage` has stored uncommitted writes."""
         return set(self._staged)
@@ -345,13 +355,15 @@ class StagedWrites:
         for key, _, _ in last:  # the last write of a key wins
             is_in_place = staged.is_in_place.get(key[: keys.PREFIX_LENGTH])
             batch.delete(key + DIRECT_LOAD_SUFFIX if is_in_place else prefix + key)
-        if staged.has_layer:
+        if staged.layer_bytes >= LARGE_LAYER_BYTES:
+            self.large_commit_ts = event.commit_ts
+        if staged.layer_bytes:
             self._loaded_bytes[prefix] = {place: loader.total_bytes for place, loader in staged.loaders.items()}
             batch.put(prefix, b"")
             batch.put(prefix + SENTINEL, b"")
             records.append((PUBLISHED_PREFIX + commit_ts, prefix))
         write_batch(self._database, batch)
-        if staged.has_layer:
+        if staged.layer_bytes:
             self.store.layers = (StagedLayer(self._database, prefix, event.commit_ts), *self.store.layers)
         self.store.first_live_keys.clear()
         self.store.cache.clear()

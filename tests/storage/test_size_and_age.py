@@ -211,3 +211,18 @@ def test_a_small_deletion_rewrites_no_file(view: StorageView) -> None:
     commit(view, map(key, range(0, 100, 10)), b"")
     collect(view)
     assert files.keys() < settled_files(view).keys()
+
+
+def test_compaction_removes_deleted_keys_but_rewrites_no_file_twice(view: StorageView) -> None:
+    def compacted() -> dict[str, int]:
+        view.flush()
+        view.files.start_compaction([(ROWS, INDEX)])
+        asyncio.run(until(lambda: not view.files.is_compacting))
+        return {file["name"]: file["num_deletions"] for file in view.written_database().live_files()}
+
+    view.apply([event(1, large_rows(ROWS, 5))])
+    commit(view, [key(0)], b"")
+    collect(view)
+    files = compacted()
+    assert not any(files.values())
+    assert compacted() == files

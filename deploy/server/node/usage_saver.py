@@ -34,18 +34,19 @@ class UsageSaver:
         """Save and publish periodically, until canceled."""
         for number in count(1):
             await asyncio.sleep(SAVE_SECONDS)
-            await self.save()
-            if not number % SAVES_PER_PUBLICATION:
+            publishes = not number % SAVES_PER_PUBLICATION
+            await self.save(measures=publishes or not self._usage.is_costly_to_measure)
+            if publishes:
                 self._usage.publish()
 
-    async def save(self) -> None:
+    async def save(self, *, measures: bool = True) -> None:
         """Save what has changed, with the current database sizes. After a failure, the next call tries again."""
         usage = self._usage
         async with self._saving:
             usage.poll()
             if not usage.has_unsaved:
                 return
-            stored = await self.measure()
+            stored = await self.measure() if measures else None
             records = usage.take_unsaved(stored)
             if stored is None:  # measure again, even if the node is idle by then
                 usage.keep_unsaved([max(records)])

@@ -9,10 +9,11 @@ both if the transaction commits and if another one takes its place.
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -21,8 +22,10 @@ from msgspec.structs import replace
 from journal.errors import NodeFatal
 from journal.event import Event, Write, WriteKind
 from storage.comparison import compare
+from storage.maintenance import POSTPONED_FILES_MAX, schedule_compactions
 from storage.mvcc import sorted_loads, staged_writes, version_archive
 from storage.view import StorageView
+from tests.journal.remote.test_client import until
 from tests.storage.mvcc.test_new_relations import ROWS, TABLE, is_empty, whole
 from tests.storage.replaying import replay
 from tests.storage.test_view import catalog_event, event, scanned
@@ -208,6 +211,38 @@ def test_changes_of_an_indexed_table_use_files_and_are_archived(
     assert len([*version_archive.versions(view.written_database())]) == len(changed) * (3 if value else 4)
     assert scanned(view.store, 20) == before
     assert_equals_replay(view, events, tmp_path / "replay")
+
+
+@pytest.mark.parametrize("ending", ["commit", "abort", "many files"])
+def test_compactions_wait_for_a_large_layer_and_then_resume(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    monkeypatch.setattr(staged_writes, "LARGE_LAYER_BYTES", 1000)
+    with closing(StorageView(tmp_path / "view")) as view:
+        schedule = schedule_compactions(view, lambda: view.layers.has_large_layer)
+        events = [catalog_event(1, TABLE)]
+        view.apply(events)
+        view.stage(99, rows(range(10)))
+        next(schedule)
+        assert not view.files.is_postponing
+        view.stage(99, rows(range(10, 100)))
+        while view.files.level0_files < POSTPONED_FILES_MAX - (0 if ending == "many files" else 3):
+            next(schedule)
+            assert view.files.is_postponing
+            events.append(event(len(events) + 1, rows(range(500 + len(events), 501 + len(events)))))
+            view.apply(events[-1:])
+            view.flush()
+        assert_recovers(view, events, tmp_path / "postponed")
+        with closing(StorageView(crashed(view, tmp_path / "restarted"))) as restarted:
+            asyncio.run(until(lambda: restarted.files.level0_files < 4))
+        if ending == "commit":
+            publish(view, replace(event(len(events) + 1, []), txid=99))
+            assert view.layers.has_large_layer
+            move(view, 20)
+        elif ending == "abort":
+            view.unstage(99)
+        asyncio.run(until(lambda: next(schedule) is None and not view.files.is_postponing))
+        asyncio.run(until(lambda: view.files.level0_files < 4))
 
 
 def test_small_layer_moves_without_a_file(view: StorageView, monkeypatch: pytest.MonkeyPatch) -> None:
