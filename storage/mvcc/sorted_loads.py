@@ -1,9 +1,11 @@
 """Sorted loads: the ascending keys of a large transaction are written to SST files, which RocksDB ingests.
 
-    ascending keys ──▶ memtable ──256 kB: flush──▶ memtable ──the flush has ended──▶ file ──16 MB, or the end──▶ ingest
+    ascending keys ──▶ held ──256 kB: flush──▶ held ──the flush has ended──▶ file ──16 MB, or the end──▶ ingest
 
 A file costs half as much as the memtable and its flush, and it has no keys of other tables, so a compaction seldom has
-to rewrite it. Ingesting one blocks the event loop for a few fsyncs, which is why small loads stay in the memtable.
+to rewrite it. Ingesting one blocks the event loop for a few fsyncs, which is why small loads go to the memtable.
+Final keys are held back until that is decided, up to 512 kB. If some passed through the memtable, its file would span
+all tables up to theirs, and make a compaction rewrite them.
 
 An ingested file is durable immediately, and may outlive earlier writes that were still in the memtable, such as the
 record that makes a restart delete an uncommitted direct load (`storage.mvcc.staged_writes`). The first file is
@@ -75,6 +77,7 @@ class SortedLoader:
         self._options = options
         self._path = Path(database.path()) / f"{name}{_EXTENSION}"
         self._writer: Any = None
+        self._held: list[tuple[Sequence[bytes], Sequence[bytes]]] = []
         self._greatest = b""
         self._bytes_min = LOAD_BYTES_MIN
         self.total_bytes = 0
@@ -84,7 +87,7 @@ class SortedLoader:
     @property
     def has_pending(self) -> bool:
         """Check whether some added keys are still missing from the database."""
-        return self._writer is not None
+        return self._writer is not None or bool(self._held)
 
     def add(self, stored: Sequence[bytes], values: Sequence[bytes], *, may_load: bool) -> int:
         """Write a run, to the memtable unless it `may_load`, and return the total size of its keys and values."""
@@ -97,20 +100,32 @@ class SortedLoader:
                 writer = SstFileWriter(self._options)
                 writer.open(str(self._path))
                 self._writer, self._bytes = writer, 0
-            if self._writer is None:
-                batch = WriteBatch(raw_mode=True)
-                deque(map(batch.put, stored, values), 0)
-                self._database.write(batch)
-            else:
-                deque(map(self._writer.__setitem__, stored, values), 0)
         except Exception as error:  # rocksdict raises plain Exception for all errors
             raise failure(self._path.parent, error) from error
         size = sum(map(len, stored)) + sum(map(len, values))
         self._bytes += size
         self.total_bytes += size
+        self._held.append((stored, values))
+        may_hold = may_load and not self._is_layer and (self._is_large or not self._expected_bytes)
+        # A load that begins with a few keys is unlikely to become large.
+        if self._writer is not None or not (may_hold and LOAD_BYTES_MIN // 64 <= self._bytes < 2 * LOAD_BYTES_MIN):
+            self._write_held()
         if self._writer is not None and self._bytes >= FILE_BYTES_MAX:
             self._ingest()
         return size
+
+    def _write_held(self) -> None:
+        held, self._held = self._held, []
+        try:
+            for stored, values in held:
+                if self._writer is None:
+                    batch = WriteBatch(raw_mode=True)
+                    deque(map(batch.put, stored, values), 0)
+                    self._database.write(batch)
+                else:
+                    deque(map(self._writer.__setitem__, stored, values), 0)
+        except Exception as error:
+            raise failure(self._path.parent, error) from error
 
     def _may_use_files(self) -> bool:
         expected_bytes, database = self._expected_bytes, self._database
@@ -125,9 +140,8 @@ class SortedLoader:
             database.flush(wait=False)
         elif self._has_flushed():
             return True
-        # A flush of less than the file ends first. No key then passes through the memtable, whose file would span all
-        # tables up to this one, and make a compaction rewrite them.
-        file_bytes = min(expected_bytes - self.total_bytes, FILE_BYTES_MAX)
+        # A flush of less than the file ends first.
+        file_bytes = min(max(expected_bytes - self.total_bytes, self._bytes), FILE_BYTES_MAX)
         return bool(database.property_int_value("rocksdb.cur-size-all-mem-tables") < file_bytes)
 
     def _has_flushed(self) -> bool:
@@ -151,6 +165,7 @@ class SortedLoader:
 
     def finish(self) -> None:
         """End the current load, and make all its keys part of the database."""
+        self._write_held()
         if self._writer is not None:
             self._ingest()
         self.discard()
@@ -158,6 +173,7 @@ class SortedLoader:
     def discard(self) -> None:
         """End the current load, and delete those of its keys that are not yet part of the database."""
         self._bytes, self._is_flushing, self._is_large = 0, False, False
+        self._held = []
         if self._writer is not None:
             self._writer = None
             try:

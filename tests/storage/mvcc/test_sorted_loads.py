@@ -245,6 +245,25 @@ def test_compactions_wait_for_a_large_layer_and_then_resume(
         asyncio.run(until(lambda: view.files.level0_files < 4))
 
 
+@pytest.mark.parametrize("count", [20, 80])
+def test_first_keys_of_a_new_table_wait_for_its_file(
+    view: StorageView, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
+) -> None:
+    monkeypatch.setattr(sorted_loads, "LOAD_BYTES_MIN", 600)
+    stage(view, 77, rows(range(100, 120), b"lost"))
+    view.unstage(77)
+    view.flush()
+    load, earlier = whole(1, rows(range(count))), view.written_database().live_files()
+    for start in range(0, len(load.writes), BATCH):
+        stage(view, 1, load.writes[start : start + BATCH])
+        assert_recovers(view, [whole(1, rows(range(1), b"other"))], tmp_path / f"staging{start}")
+    publish(view, load)
+    view.flush()
+    files = [file for file in view.written_database().live_files() if file not in earlier]
+    assert any(file["start_key"] < ROWS < file["end_key"] for file in files) == (count == 20)
+    assert_recovers(view, [load], tmp_path / "published")
+
+
 def test_small_layer_moves_without_a_file(view: StorageView, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_loads, "LOAD_BYTES_MIN", 1000)
     view.apply([catalog_event(1, TABLE)])
