@@ -54,6 +54,13 @@ SCRIPTS = {
         "create function spy() returns int language plpgsql as 'begin return (select id from child); end'",
         "*alter table t alter n type int using case when id = 1200 then spy() end",
     ),
+    "checks": (
+        TABLE,
+        "create function fits(n bigint) returns bool language plpgsql as "
+        "'begin return exists (select from t where id = n); end'; alter table t add check (n < 1199 or fits(n))",
+        "*alter table t alter n type int using n + 1",
+        "*alter table t alter n type int using 1201 - n",
+    ),
     "indexes": (
         "create table t (id int, n int, s text)",
         "*alter table t add primary key (s)",

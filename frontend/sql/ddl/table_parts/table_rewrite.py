@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from frontend.access.privileges import may_reveal_values
+from frontend.builtin.lookup import may_call_routine
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.evaluation.safepoints import SUSPENDABLE
@@ -458,6 +459,12 @@ def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool
     environment.draft.put(*[msgspec.structs.replace(index, valid=True, immediate=True) for index in unfinished])
 
 
+def checks_with_routines(environment: DdlEnvironment, table: Table) -> list[Constraint]:
+    """Return the valid CHECK constraints that `rewrite_rows` skips, because their routines would see no rows."""
+    checks = [each for each in table.constraints if each.kind == "c" and each.validated]
+    return [each for each in checks if may_call_routine(environment.draft.catalog, each.expression)]
+
+
 def rewrite_rows(
     environment: DdlEnvironment,
     before: Table,
@@ -478,7 +485,10 @@ def rewrite_rows(
         environment.draft.put(after)
         if transform is None:  # Only `insert_many` finds duplicates among the rows of earlier batches.
             before, transform = msgspec.structs.replace(before, columns=after.columns), list
-    enforced = tuple([each for each in after.constraints if each.kind != "c" or each.validated])
+    skipped = checks_with_routines(environment, after)
+    enforced = tuple(
+        [each for each in after.constraints if each.kind != "c" or (each.validated and each not in skipped)]
+    )
     columns = tuple([msgspec.structs.replace(each, generated=False) for each in after.columns])  # Keep their values.
     writer = table_writer(environment, msgspec.structs.replace(after, constraints=enforced, columns=columns))
     role = environment.context.role_oid

@@ -365,7 +365,8 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
     for child, constraint in references.values():
         parents = subtree(draft.catalog, draft.catalog.table(constraint.foreign_table))
         environment.lock_tables([draft.catalog.table(child), *parents], ACCESS_EXCLUSIVE)
-    if references or not is_rewritten:
+    checks = [each for each in table_rewrite.checks_with_routines(environment, after) if retyped & {*each.columns}]
+    if references or checks or not is_rewritten:
         yield from _stay_readable(environment)
     if not is_rewritten:
         draft.put(after)
@@ -391,6 +392,9 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
     yield from table_rewrite.rewrite_rows(
         environment, msgspec.structs.replace(source, columns=before.columns), after, convert, visible
     )
+    after = draft.catalog.table(after.oid)
+    for check in checks:
+        yield from table_rewrite.as_owner(environment, after, table_rewrite.validate_check(environment, after, check))
     for child, constraint in references.values():
         if constraint.validated:
             yield from table_rewrite.validate_foreign_key(environment, draft.catalog.table(child), constraint)
