@@ -22,6 +22,9 @@ ARCHIVE_AFTER_US = 1_000_000
 POSTPONED_FILES_MAX = 8
 """Number of new files at which postponed compactions resume. Large transactions wait only at `LEVEL0_FILES_MAX`."""
 
+POSTPONED_ROUNDS_MAX = 12
+"""Number of consecutive rounds of collection that leave freeing space to the end of a large transaction."""
+
 
 async def maintain(
     view: StorageView,
@@ -73,6 +76,7 @@ async def maintain(
             lifetime.later(ARCHIVE_INTERVAL_SECONDS, archive)
 
     lifetime.later(ARCHIVE_INTERVAL_SECONDS, archive)
+    postponed_rounds = 0
     try:
         while True:
             await asyncio.wait([failed], timeout=COLLECT_SECONDS)
@@ -82,7 +86,8 @@ async def maintain(
             # Recheck the oldest snapshot before each batch: an AS OF read may have started since the previous one.
             while limit > 0 and view.collect(min(limit, oldest() + 1), COLLECT_KEYS):  # noqa: ASYNC110 - a pause between slices
                 await asyncio.sleep(COLLECT_PAUSE_SECONDS)
-            if view.files.is_postponing:
+            postponed_rounds = postponed_rounds + 1 if view.files.is_postponing else 0
+            if 0 < postponed_rounds <= POSTPONED_ROUNDS_MAX:
                 view.release_iterators()
             else:
                 free_space(view)
@@ -113,7 +118,7 @@ def schedule_compactions(view: StorageView, is_bulk: Callable[[], bool]) -> Iter
                 free_space(view)
             while is_busy("num-immutable-mem-table") and files.level0_files < POSTPONED_FILES_MAX:
                 yield
-            files.postpone_compactions(False)
+        files.postpone_compactions(False)  # It is repeated until the disk has room.
         yield
 
 

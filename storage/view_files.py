@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import threading
 import time
 from collections.abc import Sequence
@@ -28,6 +29,7 @@ from storage.encoding.versions import FILTERED_LENGTH, failure, read_options
 
 _DELETED_WINDOW = 4096
 _LAST_LEVEL = 6
+_OPTION_ROOM_BYTES = 4 << 20  # Changing an option writes a MANIFEST and an OPTIONS file.
 FLUSH_POLL_SECONDS = 0.02
 _FLUSH_POLLS_MAX = 150
 RECLAIM_SECONDS = 10
@@ -109,6 +111,7 @@ class ViewFiles:
         self._path = path
         self._compactions: list[threading.Thread] = []
         self.is_postponing = False
+        self._reclaim_count = 0  # of running calls of `reclaim_space`
         self.options = options = _options(block_cache, write_buffer_bytes)
         try:
             # Without `column_families`, an existing database is opened with the options in its own options file and an
@@ -152,8 +155,12 @@ class ViewFiles:
         return any(thread.is_alive() for thread in self._compactions)
 
     def postpone_compactions(self, is_postponing: bool) -> None:
-        """Stop or resume RocksDB's own compactions. A change blocks for a few fsyncs, and may raise NodeFatal."""
-        if is_postponing != self.is_postponing:
+        """Stop or resume RocksDB's own compactions. A change blocks for a few fsyncs, and may raise NodeFatal.
+
+        Nothing changes while the disk is full, and compactions do not stop during `reclaim_space`.
+        """
+        is_postponing = is_postponing and not self._reclaim_count
+        if is_postponing != self.is_postponing and shutil.disk_usage(self._path).free > _OPTION_ROOM_BYTES:
             self.is_postponing = is_postponing
             self._set_option("disable_auto_compactions", str(is_postponing).lower())
 
@@ -207,9 +214,14 @@ class ViewFiles:
         RocksDB does so by itself only for tens of megabytes or more. A short time to live makes it compact every file
         down to the last level.
         """
-        for pause_seconds, ttl_seconds in ((2, 1), (RECLAIM_SECONDS, _DEFAULT_TTL_SECONDS)):
-            await asyncio.sleep(pause_seconds)  # RocksDB compares whole seconds, and only when something changes
-            self._set_option("ttl", str(ttl_seconds))
+        self.postpone_compactions(False)
+        self._reclaim_count += 1
+        try:
+            for pause_seconds, ttl_seconds in ((2, 1), (RECLAIM_SECONDS, _DEFAULT_TTL_SECONDS)):
+                await asyncio.sleep(pause_seconds)  # RocksDB compares whole seconds, and only when something changes
+                self._set_option("ttl", str(ttl_seconds))
+        finally:
+            self._reclaim_count -= 1
 
     def close(self) -> None:
         """Close the database, and interrupt its compactions. Raises NodeFatal."""

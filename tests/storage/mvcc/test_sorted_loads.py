@@ -10,17 +10,22 @@ both if the transaction commits and if another one takes its place.
 from __future__ import annotations
 
 import asyncio
+import random
 import shutil
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
+from rocksdict import WriteBatch
 
 from journal.errors import NodeFatal
 from journal.event import Event, Write, WriteKind
+from journal.runtime.lifecycle import Lifetime
+from storage import maintenance, view_files
 from storage.comparison import compare
 from storage.maintenance import POSTPONED_FILES_MAX, schedule_compactions
 from storage.mvcc import sorted_loads, staged_writes, version_archive
@@ -243,6 +248,52 @@ def test_compactions_wait_for_a_large_layer_and_then_resume(
             view.unstage(99)
         asyncio.run(until(lambda: next(schedule) is None and not view.files.is_postponing))
         asyncio.run(until(lambda: view.files.level0_files < 4))
+
+
+@pytest.mark.parametrize("was_bulk", [False, True])
+def test_a_full_disk_delays_the_change_of_an_option(tmp_path: Path, was_bulk: bool) -> None:
+    """RocksDB accepts no further write after it has failed to write a MANIFEST."""
+    with closing(StorageView(tmp_path / "view")) as view:
+        is_bulk = was_bulk
+        schedule = schedule_compactions(view, lambda: is_bulk)
+        next(schedule)
+        is_bulk, names = not was_bulk, set(view.path.iterdir())
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(shutil, "disk_usage", lambda _: Mock(free=0))
+            next(schedule)
+        assert set(view.path.iterdir()) == names
+        next(schedule)
+        assert not view.files.is_postponing
+
+
+@pytest.mark.parametrize("way", ["collection", "short of room"])
+def test_space_is_freed_while_a_large_transaction_never_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    monkeypatch.setattr(maintenance, "COLLECT_SECONDS", 0.01)
+    monkeypatch.setattr(view_files, "RECLAIM_SECONDS", 3600)
+
+    async def run(view: StorageView) -> None:
+        files, batch = view.files, WriteBatch(raw_mode=True)
+        files.postpone_compactions(True)
+        files.database.put(ROWS + b"a", random.Random(0).randbytes(100_000))
+        view.flush()
+        await files.compact()
+        view.layers.deleted.delete_relation(batch, ROWS, 1 << 30)
+        files.database.write(batch)
+        view.flush()
+        task = asyncio.create_task(
+            maintenance.maintain(view, Mock(Lifetime), int, int, lambda: asyncio.sleep(0, 0))
+            if way == "collection"
+            else files.reclaim_space()
+        )
+        await asyncio.sleep(0)
+        files.postpone_compactions(True)
+        await until(lambda: files.rocksdb_property("rocksdb.live-sst-files-size") < 100_000)
+        task.cancel()
+
+    with closing(StorageView(tmp_path / "view")) as view:
+        asyncio.run(run(view))
 
 
 @pytest.mark.parametrize("count", [20, 80])
