@@ -9,20 +9,28 @@ both if the transaction commits and if another one takes its place.
 
 from __future__ import annotations
 
+import asyncio
+import random
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
+from rocksdict import WriteBatch
 
 from journal.errors import NodeFatal
 from journal.event import Event, Write, WriteKind
+from journal.runtime.lifecycle import Lifetime
+from storage import maintenance, view_files
 from storage.comparison import compare
+from storage.maintenance import POSTPONED_FILES_MAX, schedule_compactions
 from storage.mvcc import sorted_loads, staged_writes, version_archive
 from storage.view import StorageView
+from tests.journal.remote.test_client import until
 from tests.storage.mvcc.test_new_relations import ROWS, TABLE, is_empty, whole
 from tests.storage.replaying import replay
 from tests.storage.test_view import catalog_event, event, scanned
@@ -208,6 +216,103 @@ def test_changes_of_an_indexed_table_use_files_and_are_archived(
     assert len([*version_archive.versions(view.written_database())]) == len(changed) * (3 if value else 4)
     assert scanned(view.store, 20) == before
     assert_equals_replay(view, events, tmp_path / "replay")
+
+
+@pytest.mark.parametrize("ending", ["commit", "abort", "many files"])
+def test_compactions_wait_for_a_large_layer_and_then_resume(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    monkeypatch.setattr(staged_writes, "LARGE_LAYER_BYTES", 1000)
+    with closing(StorageView(tmp_path / "view")) as view:
+        schedule = schedule_compactions(view, lambda: view.layers.has_large_layer)
+        events = [catalog_event(1, TABLE)]
+        view.apply(events)
+        view.stage(99, rows(range(10)))
+        next(schedule)
+        assert not view.files.is_postponing
+        view.stage(99, rows(range(10, 100)))
+        while view.files.level0_files < POSTPONED_FILES_MAX - (0 if ending == "many files" else 3):
+            next(schedule)
+            assert view.files.is_postponing
+            events.append(event(len(events) + 1, rows(range(500 + len(events), 501 + len(events)))))
+            view.apply(events[-1:])
+            view.flush()
+        assert_recovers(view, events, tmp_path / "postponed")
+        with closing(StorageView(crashed(view, tmp_path / "restarted"))) as restarted:
+            asyncio.run(until(lambda: restarted.files.level0_files < 4))
+        if ending == "commit":
+            publish(view, replace(event(len(events) + 1, []), txid=99))
+            assert view.layers.has_large_layer
+            move(view, 20)
+        elif ending == "abort":
+            view.unstage(99)
+        asyncio.run(until(lambda: next(schedule) is None and not view.files.is_postponing))
+        asyncio.run(until(lambda: view.files.level0_files < 4))
+
+
+@pytest.mark.parametrize("was_bulk", [False, True])
+def test_a_full_disk_delays_the_change_of_an_option(tmp_path: Path, was_bulk: bool) -> None:
+    """RocksDB accepts no further write after it has failed to write a MANIFEST."""
+    with closing(StorageView(tmp_path / "view")) as view:
+        is_bulk = was_bulk
+        schedule = schedule_compactions(view, lambda: is_bulk)
+        next(schedule)
+        is_bulk, names = not was_bulk, set(view.path.iterdir())
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(shutil, "disk_usage", lambda _: Mock(free=0))
+            next(schedule)
+        assert set(view.path.iterdir()) == names
+        next(schedule)
+        assert not view.files.is_postponing
+
+
+@pytest.mark.parametrize("way", ["collection", "short of room"])
+def test_space_is_freed_while_a_large_transaction_never_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    monkeypatch.setattr(maintenance, "COLLECT_SECONDS", 0.01)
+    monkeypatch.setattr(view_files, "RECLAIM_SECONDS", 3600)
+
+    async def run(view: StorageView) -> None:
+        files, batch = view.files, WriteBatch(raw_mode=True)
+        files.postpone_compactions(True)
+        files.database.put(ROWS + b"a", random.Random(0).randbytes(100_000))
+        view.flush()
+        await files.compact()
+        view.layers.deleted.delete_relation(batch, ROWS, 1 << 30)
+        files.database.write(batch)
+        view.flush()
+        task = asyncio.create_task(
+            maintenance.maintain(view, Mock(Lifetime), int, int, lambda: asyncio.sleep(0, 0))
+            if way == "collection"
+            else files.reclaim_space()
+        )
+        await asyncio.sleep(0)
+        files.postpone_compactions(True)
+        await until(lambda: files.rocksdb_property("rocksdb.live-sst-files-size") < 100_000)
+        task.cancel()
+
+    with closing(StorageView(tmp_path / "view")) as view:
+        asyncio.run(run(view))
+
+
+@pytest.mark.parametrize("count", [20, 80])
+def test_first_keys_of_a_new_table_wait_for_its_file(
+    view: StorageView, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
+) -> None:
+    monkeypatch.setattr(sorted_loads, "LOAD_BYTES_MIN", 600)
+    stage(view, 77, rows(range(100, 120), b"lost"))
+    view.unstage(77)
+    view.flush()
+    load, earlier = whole(1, rows(range(count))), view.written_database().live_files()
+    for start in range(0, len(load.writes), BATCH):
+        stage(view, 1, load.writes[start : start + BATCH])
+        assert_recovers(view, [whole(1, rows(range(1), b"other"))], tmp_path / f"staging{start}")
+    publish(view, load)
+    view.flush()
+    files = [file for file in view.written_database().live_files() if file not in earlier]
+    assert any(file["start_key"] < ROWS < file["end_key"] for file in files) == (count == 20)
+    assert_recovers(view, [load], tmp_path / "published")
 
 
 def test_small_layer_moves_without_a_file(view: StorageView, monkeypatch: pytest.MonkeyPatch) -> None:
