@@ -241,6 +241,7 @@ class _ClusterProcess:
         self._login_at = time.monotonic()
         self._leader_name: str | None = None
         self._asked: Sleep | None = None
+        self._shed: Shed | None = None  # waits until the demand is active
         self.must_stop = self._must_reload = self._has_started = False
         self._changed = asyncio.Event()
         self._receiving = asyncio.create_task(self._receive())
@@ -275,6 +276,9 @@ class _ClusterProcess:
                 node.reload()
             sleep_at = self._sleep_at()
             self._finish_transition()
+            if self._shed is not None and self._demand == "active":
+                self.moved.shed(self._shed)
+                self._shed = None
             self._note_erasure()
             _note_archive(node)
             is_paused = False
@@ -460,8 +464,9 @@ class _ClusterProcess:
                     self._stop()
                 case Move() if client is not None:
                     self.moved.take_socket(message, client)
-                case Shed() if self._demand == "active":
-                    self.moved.shed(message)
+                case Shed():  # Idle sessions would otherwise keep a leaving gateway, and so its cluster, running.
+                    self._shed = message
+                    self._take_demand()
                 case Wake(has_demand=True):
                     self._take_demand()
                 case _ if client is not None and self._node.listener is None:
