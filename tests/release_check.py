@@ -1,6 +1,7 @@
 """Run the parts of `make release-check`, or those named, and print their results and the tests that could not run.
 
-The exit status is 1 if a part has failed. Each part's output is in `LOGS`.
+The exit status is 1 if a part has failed. Each part's output is in `LOGS`. Another run on the same commit continues
+with the test files that are unfinished or have failed.
 """
 
 from __future__ import annotations
@@ -12,9 +13,13 @@ import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
-from xml.etree import ElementTree
+
+import pytest
+
+from tests.results import read_results
 
 LOGS = Path("build/release-check")
 
@@ -65,26 +70,31 @@ The hosts do not run with the scenarios: each host has a cgroup, and together th
 """
 
 
-def run(name: str) -> tuple[bool, str]:
-    """Run a part, and return whether it has passed, and its summary."""
-    part, began, report, log = PARTS[name], time.monotonic(), LOGS / f"{name}.xml", LOGS / f"{name}.log"
+def run(commit: str, name: str) -> tuple[bool, str]:
+    """Run or continue a part, and return whether it has passed, and the summary of all its runs on this commit."""
+    part, began, path, log = PARTS[name], time.monotonic(), LOGS / f"{name}-{commit}.jsonl", LOGS / f"{name}.log"
     command = [sys.executable, "-m", "pytest", *part.arguments.split(), "-m", part.markers, f"-n{part.workers}"]
-    command += ["--instafail", "--timeout=900", "--cpu-times=20", "--durations=20", f"--junitxml={report}"]
-    report.unlink(missing_ok=True)
-    print(f"{name}: started, see {log}", flush=True)
-    with log.open("w") as output:
+    command += ["--instafail", "--timeout=900", "--cpu-times=20", "--durations=20"]
+    command += ["-p", "tests.results", f"--results={path}"]
+    if commit.endswith("-dirty"):
+        path.unlink(missing_ok=True)
+    continues = path.exists()
+    print(f"{name}: {'continued' if continues else 'started'}, see {log}", flush=True)
+    with log.open("a" if continues else "w") as output:
         environment = os.environ | ({part.variable: "1"} if part.variable else {})
-        has_passed = not subprocess.run(command, env=environment, stdout=output, stderr=output).returncode
-    passed_count, cpu_seconds, others = 0, 0.0, Counter[str]()
-    for case in ElementTree.parse(report).iter("testcase") if report.exists() else ():
-        cpu_seconds += sum(float(each.attrib["value"]) for each in case.findall("*/property[@name='cpu_seconds']"))
-        if (skipped := case.find("skipped")) is not None:
-            others[f"NOT RUN  {case.get('classname')}: {skipped.get('message')}"] += 1
-        elif case.findall("failure") or case.findall("error"):
-            others[f"FAILED   {case.get('classname')}: {case.get('name')}"] += 1
-        else:
-            passed_count += 1
+        status = subprocess.run(command, env=environment, stdout=output, stderr=output).returncode
+    results = read_results(path)
+    latest = {each.test: each for each in results}
+    outcomes = Counter(each.outcome for each in latest.values())
+    is_complete = not status or (continues and status == pytest.ExitCode.NO_TESTS_COLLECTED)
+    has_passed, passed_count = is_complete and not outcomes["failed"], outcomes["passed"]
+    skipped = [each for each in latest.values() if each.outcome == "skipped"]
+    others = Counter(f"NOT RUN  {each.test.partition('::')[0]}: {each.reason}" for each in skipped)
+    for test in [each.test for each in results if each.outcome == "failed"]:
+        others[f"FAILED   {test}" if latest[test].outcome == "failed" else f"FAILED IN AN EARLIER RUN  {test}"] += 1
+    cpu_seconds = sum(each.cpu_seconds for each in results)
     times = f"{(time.monotonic() - began) / 60:.1f} min, {cpu_seconds / 60:.1f} min of CPU time"
+    times += " including earlier runs" if continues else ""
     lines = [f"{name}: {'' if has_passed else 'FAILED, '}{passed_count} passed in {times}"]
     print(lines[0], flush=True)
     return has_passed, "\n".join(lines + [f"{count:6} {text}" for text, count in sorted(others.items())])
@@ -103,8 +113,8 @@ def main() -> int:
     results: list[tuple[bool, str]] = []
     with ThreadPoolExecutor(1) as background:
         for first, *rest in STAGES:
-            others = background.map(run, [name for name in rest if name in names])
-            results += [run(first), *others] if first in names else others
+            others = background.map(partial(run, commit), [name for name in rest if name in names])
+            results += [run(commit, first), *others] if first in names else others
     has_passed = all(each for each, _ in results)
     print("", *[summary for _, summary in results], sep="\n")
     if left_out := [name for name in PARTS if name not in names]:
