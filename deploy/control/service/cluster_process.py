@@ -235,6 +235,7 @@ class _ClusterProcess:
         self.moved = MovedSessions(node, channel)
         self._sessions = IdleSessions(node, self.moved, self._take_demand)
         self._due_at = start.due_at
+        self._earlier_bytes = start.size_bytes
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
         self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = self._erased_us = 0
@@ -268,7 +269,7 @@ class _ClusterProcess:
         self.moved.start()
         sent: Status | None = None
         private_bytes, heartbeat_at = 0, 0.0
-        meter, load = LoadMeter(node), None
+        meter, load = LoadMeter(node, self._earlier_bytes), None
         shortest, longest = POLL_SECONDS
         while not self.must_stop and node.fatal is None:
             if self._must_reload:

@@ -16,10 +16,11 @@ COLUMNS_SECONDS = 600.0
 
 
 class LoadMeter:
-    """The load of a node that has started."""
+    """The load of a node that has started. `earlier_bytes` stands for its size until all ranges have reported."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, earlier_bytes: int) -> None:
         self._node = node
+        self._earlier_bytes = earlier_bytes
         self._batches: dict[int, int] = {}  # by the id() of each connection
         self._measured = time.monotonic(), _runnable_seconds()
 
@@ -48,7 +49,7 @@ class LoadMeter:
         if isinstance(journal, GatewayClient):
             load.is_ready &= not journal.remote.router.unreadable_count
         elif journal.placer is not None:
-            load.size_bytes = table_bytes(node) or 0
+            load.size_bytes = self._earlier_bytes if (size_bytes := table_bytes(node)) is None else size_bytes
             load.uses_columns = services is not None and services.columns.was_used_within(COLUMNS_SECONDS)
             load.storage = storage_states(journal.placer.overview())
             load.voters = node.replica.consensus.voters
