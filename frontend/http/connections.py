@@ -105,6 +105,11 @@ class HttpConnections:
             connection.mark_authenticated(on_lost)
             connection.handler_bytes = handler_bytes
 
+    def end_exemption(self, request: web.Request) -> None:
+        """Undo `mark_authenticated` before the request ends."""
+        if (connection := self.present.get(request.protocol)) is not None:
+            connection.end_exemption()
+
     def note_login(self, request: web.Request) -> None:
         """Record that a request has logged in."""
         if (connection := self.present.get(request.protocol)) is not None:
@@ -207,11 +212,16 @@ class HttpConnection(asyncio.Protocol):
         self._awaits_handler = not self._is_websocket and self._has_queued_request()
         self._regulate()
 
-    def end_request(self) -> None:
-        """Apply the limits again, also to a closing connection, which stays open until the client reads its output."""
+    def end_exemption(self) -> None:
+        """Undo `mark_authenticated`, if it is in effect."""
         if self.is_authenticated and self._address is not None:
             self._connections.pending.enter(self._transport, self._address)
-        self._on_lost, self.handler_bytes, self.fed_bytes = None, int, 0
+        self._on_lost = None
+
+    def end_request(self) -> None:
+        """Apply the limits again, also to a closing connection, which stays open until the client reads its output."""
+        self.end_exemption()
+        self.handler_bytes, self.fed_bytes = int, 0
         self._end_login()
         self._connections.incomplete.leave(self)
 

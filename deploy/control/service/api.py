@@ -175,6 +175,7 @@ class _Handler:
             entry.error_code = headers["x-amzn-ErrorType"] = code
             entry.error_message = _bounded(str(error))
             status, response = error.status, {"message": entry.error_message, **error.members}
+        request.app[CONNECTIONS].end_exemption(request)  # `CALLS_MAX` does not limit the waits for the audit log
         if name not in POLLED_OPERATIONS or entry.error_code or self._is_first_of_minute(entry):
             await self._audit.write(entry, *entry.copies_for(owners))
         body, content_type = _encode(service, entry, response)

@@ -283,7 +283,12 @@ def test_other_connections_do_not_evict_a_call_in_progress(tmp_path: Path) -> No
         headers = sign_request(key.id, key.secret, settings.region, "POST", "http://x/cluster", b"{}")
         head = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
         nodes = Mock(accounts=ClusterStore(settings).accounts)
-        async with serve_api(settings, Mock(regions=[], call=call), nodes, [listening], Mock()) as connections:
+
+        async def write(*_: object) -> None:
+            assert len(connections.pending) == 1, "no limit applies to a connection that waits for the audit log"
+
+        calls, audit = Mock(regions=[], call=call), Mock(write=write)
+        async with serve_api(settings, calls, nodes, [listening], Mock(), audit=audit) as connections:
             reader, writer = await asyncio.open_connection(*listening.getsockname())
             writer.write(f"POST /cluster HTTP/1.1\r\nContent-Length: 2\r\n{head}\r\n{{}}".encode())
             await began.wait()
