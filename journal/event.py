@@ -46,6 +46,9 @@ Provenance = tuple[int, str, str]
 NO_PROVENANCE: Provenance = (0, "", "")
 
 FORMAT_VERSION = 1
+FIRST_ORDERED_ID = 1 << 62
+"""Lower transaction ids are allocated by nodes, and the others follow journal order (`transaction_ids.ordered_id`)."""
+
 RELATION_BYTES = 4
 """Length of the relation prefix of every key. Bulk transactions without key hashes are checked by it."""
 

@@ -61,6 +61,15 @@ SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW = "sample limit()", "sample seed()", "sam
 PSEUDO_FUNCTIONS = frozenset({IDENTITY_VALUE, HSTORE_ASSIGNMENT, SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW})
 """The keys of `SCALARS` that are not in pg_proc."""
 
+SNAPSHOT_FUNCTIONS = ("pg_current_snapshot()", "txid_current_snapshot()")
+"""The functions to which a plan passes its `cursor_view`."""
+
+TRANSACTION_FUNCTIONS = frozenset({
+    *SNAPSHOT_FUNCTIONS, "pg_current_xact_id()", "pg_current_xact_id_if_assigned()", "txid_current()",
+    "txid_current_if_assigned()",
+})  # fmt: skip
+"""Stable functions that need the statement's transaction, and may wait for the journal."""
+
 COLLATION_KEY = "collation_key(anyelement)"
 """The pseudo-function that gives a value's key under a collation (`frontend.sql.binder.collations`)."""
 COLLATION_KEYS = f"{COLLATION_KEY} of each element"

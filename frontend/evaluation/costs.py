@@ -56,6 +56,8 @@ _SCAN = """
 _LINEAR = """
     casefold format initcap is_normalized lower lpad normalize quote_literal quote_nullable rpad string_to_array
     string_to_table translate upper unaccent.unaccent
+    pg_snapshot_xmin pg_snapshot_xmax pg_visible_in_snapshot txid_snapshot_xmin txid_snapshot_xmax
+    txid_visible_in_snapshot
     convert convert_from convert_to decode encode hashtext hashtextextended pg_column_size
     pgcrypto.decrypt pgcrypto.decrypt_iv pgcrypto.encrypt pgcrypto.encrypt_iv
     bool ceil ceiling div float4 float8 floor int2 int4 int8 mod numeric numeric_add numeric_div numeric_mod numeric_mul

@@ -548,6 +548,12 @@ class SystemInformation(Protocol):
     def sequence_position(self, sequence: SequenceRecord) -> tuple[int, bool]:
         """Return (last_value, is_called) of a sequence. If is_called is true, nextval continues after last_value."""
 
+    def assign_transaction_id(self) -> int:
+        """Give the transaction the ID that SQL shows, and return it. This waits for a commit."""
+
+    def transaction_snapshot(self, snapshot: int | None) -> str:
+        """Return the pg_snapshot value for a snapshot (µs) that the transaction reads at, or for its current one."""
+
     def transaction_status(self, txid: int) -> Generator[float, None, str]:
         """Return "committed", "aborted", "in progress", or "unknown" for a transaction, yielding seconds to wait."""
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
-from journal.event import FIRST_TABLE, Write, WriteKind
+from journal.event import FIRST_ORDERED_ID, FIRST_TABLE, Write, WriteKind
 from storage.encoding import keys
 from storage.encoding.messages import DERIVED_KEY
 from storage.mvcc.derived_indexes import DERIVE, Derivation
@@ -61,7 +61,8 @@ def derive_index(
     range_map = RangeMap.read(view.store, transaction.snapshot)
     if range_map.nodes or range_map.ranges or view.sizes.row_count(storage).rows < ROWS_MIN:
         return False
-    txid = transaction.txid
+    if (txid := transaction.txid) >= FIRST_ORDERED_ID:  # A failed attempt would have to change an ID that is known.
+        return False
     buffer.begun = begin_large(txid, transaction.snapshot)
     if buffer.begun is None:
         return False

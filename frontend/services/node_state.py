@@ -32,6 +32,7 @@ from frontend.services.plans.plan_service import PlanService
 from frontend.services.session_registry import SessionRegistry
 from frontend.services.statement_statistics import StatementStatistics
 from frontend.services.status_requests import StatusRequests
+from frontend.services.transaction_registry import TransactionRegistry
 from frontend.services.usage import Usage
 from frontend.settings.profiles import PROFILES, Profile
 from frontend.sql.ddl.draft import IdentifierAllocator
@@ -162,6 +163,7 @@ class Services:
         )
         self.index_builds = IndexBuilds(backend, self.committer, self.region_locks, self.identifiers, self.usage)
         self.presence = DatabaseUsage(node_id, next_id, view, journal, is_alone=is_alone)
+        self.transactions = TransactionRegistry(backend, is_alone=is_alone)
         self.status_requests = StatusRequests(node_id, next_id, view, journal)
         self.started_us = time.time_ns() // 1000
 

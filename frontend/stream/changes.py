@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from frontend.stream.relations import StreamedRelation
+from journal.event import FIRST_ORDERED_ID
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import DATABASE_OID
@@ -132,6 +133,11 @@ class Part(msgspec.Struct):
     row_bytes: int = 0
     encoded: dict[Any, Any] = {}
     parts: dict[int, Part] = {}
+
+    @property
+    def xid(self) -> int:
+        """Return the 32-bit transaction ID for logical replication, which clients compare with a pg_snapshot."""
+        return (self.txid if self.txid >= FIRST_ORDERED_ID else self.position) & 0xFFFFFFFF
 
     def of(self, database: int) -> Part:
         """Return this decoded transaction filtered to one database (OID). All callers get the same cached object.

@@ -14,7 +14,7 @@ from frontend.evaluation.context import Context, output_context
 from frontend.stream.journal_table import jsonb_object, members
 from frontend.transaction.conflict_log import Conflict
 from journal.event import NO_PROVENANCE, Provenance
-from journal.proposals.transaction_ids import NODE_BITS
+from journal.proposals.transaction_ids import time_of_transaction
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Schema, Table
 
 CLOCKS_APART_US_MAX = 1_000_000
@@ -43,7 +43,7 @@ def conflict_rows(conflicts: Iterable[Conflict], context: Context, find: FindAut
         if key is None and not sees_all:
             continue
         if conflict.winner_provenance is None and conflict.winner:
-            after = (conflict.winner >> NODE_BITS) - CLOCKS_APART_US_MAX
+            after = time_of_transaction(conflict.winner) - CLOCKS_APART_US_MAX
             finding = find(conflict.winner, after, conflict.seen_ts)
             try:
                 while True:

@@ -37,7 +37,7 @@ from frontend.stream.changes import Change, Definition, Message, Operation, Part
 from frontend.stream.relations import OMITTED, KeyOnly, PartialRow, Relations, StreamedRelation
 from frontend.transaction.temporary import own_versions
 from frontend.types.collators import collator_of, equality_key
-from journal.event import JOURNAL_ONLY, Event, Write, WriteKind
+from journal.event import FIRST_ORDERED_ID, JOURNAL_ONLY, Event, Write, WriteKind
 from journal.log.event_log import LocatedEvent
 from journal.value_chunks import ChunkAssembler
 from storage.before_images import HistoryRemoved, Upcoming, before_images_of, old_versions
@@ -88,7 +88,7 @@ _SILENT = tuple(
         for storage in (SLOTS_STORAGE_ID, LOCKS_STORAGE_ID, PRESENCE_STORAGE_ID, JOBS_STORAGE_ID, RANGES_STORAGE_ID)
     ]
 )
-"""Key prefixes of internal storage. Transactions that write to these write nothing else."""
+"""Key prefixes of internal storage. A client's transaction writes there only to end its registration."""
 _FIRST_CHANGE = 2
 """Offset of the first change from the event's LSN. The previous event ends at offset 0, and BEGIN is at offset 1."""
 
@@ -191,7 +191,7 @@ class Decoder:
                     part.is_logged = not self._is_net
                 elif write[0].startswith(MESSAGES_PREFIX):
                     _note_message(part, write)
-                elif write[0].startswith(_SILENT):
+                elif write[0].startswith(_SILENT) and (event.txid < FIRST_ORDERED_ID or len(event.writes) == 1):
                     part.is_erasure = write[0] == ERASURE_KEY  # the last write of its transaction
                     part.is_silent = not part.is_erasure
             if unwanted and all(relation.prefix in unwanted for relation, _ in rows):

@@ -168,7 +168,7 @@ class PgOutput:
 
     def _begin(self, part: Part) -> bytes:
         time = part.commit_ts - POSTGRES_EPOCH_US
-        return _framed(part.lsn + 1, time, _BEGIN(b"B", part.commit_lsn, time, part.txid & 0xFFFFFFFF))
+        return _framed(part.lsn + 1, time, _BEGIN(b"B", part.commit_lsn, time, part.xid))
 
     def _commit(self, part: Part) -> bytes:
         """Build the Commit message.

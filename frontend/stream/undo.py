@@ -40,7 +40,7 @@ from frontend.types import oids
 from frontend.types.records import quote_field
 from journal.event import Event, WriteKind, decode_event, decode_event_head
 from journal.log.event_records import bodies_of
-from journal.proposals.transaction_ids import NODE_BITS
+from journal.proposals.transaction_ids import time_of_transaction
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.catalog import Catalog
@@ -177,7 +177,7 @@ def _restore_statement(view: StorageView, first: Event, rest: Iterable[Event | N
 
 def _find(read: ReadRecords, span: Span, txid: int) -> Iterator[Event | None]:
     """Yield the parts of a transaction's event, and None for each other event. The id tells where to start looking."""
-    began_us = txid >> NODE_BITS
+    began_us = time_of_transaction(txid)
     close_us = began_us - CLOCKS_CLOSE_US
     joiner, parts = ChunkAssembler(), 0
     for times in (close_us, 2**63), (began_us - CLOCKS_APART_US_MAX, close_us):

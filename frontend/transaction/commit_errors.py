@@ -93,7 +93,7 @@ def verdict_error(
         return SqlError(
             "40001",
             OC000,
-            detail=f"Transaction {txid} was aborted because its status was queried while its node did not answer.",
+            detail=f"Transaction {txid} was aborted by another node, because its own node did not answer.",
         )
     return refusal(verdict)
 

@@ -20,7 +20,7 @@ def load_rows(name: str) -> tuple[list[str], list[list[Any]]]:
     return document["columns"], document["rows"]
 
 
-UNEQUAL = frozenset({oids.JSON, 142, oids.JSONPATH}) | oids.GEOMETRIC_TYPES
+UNEQUAL = frozenset({oids.JSON, 142, oids.JSONPATH, oids.PG_SNAPSHOT, oids.TXID_SNAPSHOT}) | oids.GEOMETRIC_TYPES
 """Types that do not support equality: they have no operator class, whatever operators they may have."""
 
 UNORDERED = UNEQUAL | {oids.XID, oids.CID, oids.ACLITEM}

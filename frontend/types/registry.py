@@ -45,6 +45,7 @@ from frontend.types import (
     ranges,
     records,
     reg_types,
+    snapshots,
     tsquery,
     tsvector,
 )
@@ -159,6 +160,7 @@ _BEHAVIORS: dict[int, TypeBehavior] = {
     **bits.BEHAVIORS,
     **geometry.BEHAVIORS,
     oids.JSONPATH: jsonpath.BEHAVIOR,
+    **dict.fromkeys((oids.PG_SNAPSHOT, oids.TXID_SNAPSHOT), snapshots.BEHAVIOR),
     oids.TSVECTOR: tsvector.BEHAVIOR,
     oids.TSQUERY: tsquery.BEHAVIOR,
     oids.ACLITEM: replace(characters.BEHAVIORS[oids.CSTRING], input=parse_access_item, text_decoder=None),
@@ -201,7 +203,7 @@ _STRING_FORMS = frozenset(
     {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING, oids.BYTEA, oids.BIT, oids.VARBIT, oids.JSON}
     | {oids.JSONB, oids.JSONPATH, oids.TSVECTOR, oids.TSQUERY, type_oids.CASELESS_TEXT, type_oids.HSTORE}
     | {type_oids.LTREE, type_oids.VECTOR, type_oids.HALFVEC}
-    | {oids.PATH, oids.POLYGON, type_oids.CUBE}
+    | {oids.PATH, oids.POLYGON, type_oids.CUBE, oids.PG_SNAPSHOT, oids.TXID_SNAPSHOT}
 )
 _SHORT_RANGES = (3904, 3908, 3910, 3912, 3926)  # of integers, timestamps and dates
 _SHORT_FORMS = frozenset({oids.INET, oids.CIDR, oids.VOID, *_SHORT_RANGES})

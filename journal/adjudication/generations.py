@@ -20,7 +20,7 @@ import msgspec
 
 from journal.adjudication.conflict_keys import STRENGTH, by_strength
 from journal.adjudication.key_hashes import KeyHashes
-from journal.event import Lock, Write
+from journal.event import FIRST_ORDERED_ID, Lock, Write
 
 GENERATION_RECORDS = 5_450
 """Just under two thirds of a power of two, so that a dictionary with one, two or four keys per event is full."""
@@ -133,7 +133,7 @@ class Generations:
 
     def __init__(self) -> None:
         self._sealed: list[_Generation] = []
-        self._sealed_txid_max = -1 << 64
+        self._unsealed_txids = range(-1 << 64, FIRST_ORDERED_ID)  # no sealed generation has these
         self.sealed_ts = self.keys_count = 0
         self.oldest_ts = NEVER
         self._start_generation()
@@ -195,9 +195,13 @@ class Generations:
         if self._young_txids:
             young.seal()
             self._sealed.append(young)
-            self._sealed_txid_max = max(self._sealed_txid_max, young.sorted_txids[-1])
+            if count := bisect_left(young.sorted_txids, FIRST_ORDERED_ID):
+                self._note_sealed_below(young.sorted_txids[count - 1] + 1)
             self.oldest_ts, self.sealed_ts = self._sealed[0].stamps[-1], young.stamps[-1]
             self._start_generation()
+
+    def _note_sealed_below(self, txid: int) -> None:
+        self._unsealed_txids = range(max(self._unsealed_txids.start, txid), FIRST_ORDERED_ID)
 
     def put_before(self, older: Generations) -> None:
         """Take over the records of `older`, which end where these begin."""
@@ -205,7 +209,7 @@ class Generations:
         self._sealed[:0] = older._sealed
         self.keys_count += older.keys_count
         self.oldest_ts = min(self.oldest_ts, older.oldest_ts)
-        self._sealed_txid_max = max(self._sealed_txid_max, older._sealed_txid_max)
+        self._note_sealed_below(older._unsealed_txids.start)
         self.sealed_ts = max(self.sealed_ts, older.sealed_ts)
 
     def drop_oldest(self) -> int:
@@ -251,7 +255,7 @@ class Generations:
         """Return (position, commit_ts) of the transaction's event, or None if there is no record of it."""
         if txid in self._young_txids:
             return self._young.commit_of(txid)
-        if txid <= self._sealed_txid_max:  # Rare, because ids grow with time.
+        if txid not in self._unsealed_txids:  # Rare, because ids grow with time.
             for generation in reversed(self._sealed):
                 txids = generation.sorted_txids
                 if txid <= txids[-1] and txids[bisect_left(txids, txid)] == txid:

@@ -11,6 +11,8 @@ starts at the mark.
 The mark is overwritten in place, alternating between two slots. A torn write therefore leaves the other slot intact,
 and a full disk does not matter.
 
+A transaction whose id SQL reveals gets an `ordered_id` instead (`frontend.services.transaction_registry`).
+
 Hot path: `TransactionIds.next` runs once per writing transaction, with one write and fsync per `_RESERVED_US` of ids.
 """
 
@@ -24,9 +26,10 @@ from typing import Protocol
 from journal.disk_files import fatal_io
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
+from journal.event import FIRST_ORDERED_ID
 
 NODE_BITS = 10
-"""Bits of a transaction id that hold the node number. The other bits are microseconds and last until the year 2255."""
+"""Bits of a transaction id that hold the node number. The other bits are microseconds and last until the year 2112."""
 
 NODE_MAX = (1 << NODE_BITS) - 1
 
@@ -153,8 +156,22 @@ class _Blocks:
         return next(self._ids) >> NODE_BITS
 
 
+def ordered_id(position: int, commit_ts: int) -> int:
+    """Return the id that stands for an event in `pg_current_snapshot()`. These ids increase in journal order.
+
+    The low 32 bits are those of the position, because replication clients compare only those, modulo 2³². The bits
+    above are those of the time (µs), so that ids also increase across a dump and restore.
+    """
+    return FIRST_ORDERED_ID + (commit_ts << NODE_BITS & -(1 << 32)) + position
+
+
+def time_of_transaction(txid: int) -> int:
+    """Return when an id was assigned (µs). An `ordered_id` seems up to 4.2 s older, and 1 ns newer for each event."""
+    return txid % FIRST_ORDERED_ID >> NODE_BITS
+
+
 def node_of_transaction(txid: int) -> int:
-    """Return the number of the node that started the transaction."""
+    """Return the number of the node that allocated an id, which is not an `ordered_id`."""
     return txid & NODE_MAX
 
 

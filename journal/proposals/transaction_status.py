@@ -38,7 +38,7 @@ from journal.clock import HybridClock
 from journal.event import Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.proposals.queue import ProposalQueue
-from journal.proposals.transaction_ids import NODE_BITS, TransactionIds, node_of_transaction
+from journal.proposals.transaction_ids import TransactionIds, node_of_transaction, time_of_transaction
 from journal.reads.barriers import ReadCallback
 
 CLOCKS_APART_US_MAX = 300_000_000
@@ -126,7 +126,7 @@ class _Search:
     def __init__(self, journal: Journal, txid: int) -> None:
         self._journal = journal
         self._txid = txid
-        self.began_us = txid >> NODE_BITS
+        self.began_us = time_of_transaction(txid)
         self._after = max(0, self.began_us - CLOCKS_APART_US_MAX)
         self.is_complete = journal.events.retained_after <= self._after
 

@@ -35,6 +35,9 @@ ERASURE_KEY = keys.prefix(PRESENCE_STORAGE_ID, 3)
 """The timestamp (µs, 8 bytes) before which every node must erase its history (`deploy.server.data.erasure`)."""
 STATUS_REQUESTS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 9)
 """Requests for the status of transactions, and their answers (`frontend.services.status_requests`)."""
+OPEN_TRANSACTIONS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 10)
+"""The open transactions whose IDs SQL has revealed (`frontend.services.transaction_registry`)."""
+TRANSACTION_HEARTBEATS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 11)
 DERIVED_KEY = keys.prefix(JOBS_STORAGE_ID, 3)
 """Written by every transaction that derives an index (`storage.mvcc.derived_indexes`)."""
 ERASED_PREFIXES = (STATISTICS_STORAGE_ID.to_bytes(4), MESSAGES_PREFIX, NOTIFICATIONS_PREFIX, AUTO_STATISTICS_PREFIX)

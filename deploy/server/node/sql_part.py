@@ -425,6 +425,7 @@ class SqlPart(ABC):
             services.sequences.poll()
             services.presence.update({client.login.database for client in clients_of(services)})
             services.status_requests.poll(lambda txid: local_status(services, txid))
+            services.transactions.poll()
             end_deadlocks(services)
             end_sessions_of_dropped_databases(services)
             if self.revocations is not None:

@@ -63,7 +63,7 @@ def run_fast_path(client: Client, node: ast.Transaction, prefix: bytes = b"") ->
         return prefix + (_BEGIN_TAG if kind == "begin" else _START_TAG)
     if node.chain or not block.state.in_block:
         return None
-    if kind == "rollback":
+    if kind == "rollback" and block.commit.registration is None:
         block.rollback()
         return prefix + _ROLLBACK_TAG
     if kind != "commit" or block.state is FAILED or block.constraints.pending or client.portals.has_unfinished_hold:
@@ -157,7 +157,7 @@ def _end(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
         yield from client.portals.complete_holdable()
         yield from client.runner.commit()
     else:
-        block.rollback()
+        yield from client.runner.rollback()
     block.move("explicit end")
     if node.chain:
         block.begin(modes)

@@ -18,11 +18,12 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
+from frontend.services.transaction_registry import Registration
 from frontend.session.state.clock import postgres_now
 from frontend.settings.read_only import refused
 from frontend.settings.settings import COMMIT_FAILURE_SHARE
 from frontend.sql.ddl.stored.attributes import with_current_fields
-from frontend.transaction.commit_errors import OC000, resolve_conflict_key, verdict_error
+from frontend.transaction.commit_errors import OC000, refusal, resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.lock_requests import lock_for_commit
 from frontend.transaction.locks import LockConflict, MustRetry
@@ -54,11 +55,13 @@ class SessionCommit:
     Attributes:
         may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
         blocked_by: The lock that such a retry must wait for, or None.
+        registration: The transaction's entry in the `TransactionRegistry`, once SQL has asked for its ID.
     """
 
     __slots__ = (
         "_block", "_done", "_failure_share", "_services", "_metadata", "_metadata_catalog", "_metadata_version",
         "_modes", "_participants", "_proposed_at", "_provenance", "_settings", "blocked_by", "may_retry",
+        "registration",
     )  # fmt: skip
 
     def __init__(
@@ -71,6 +74,7 @@ class SessionCommit:
         self._participants = participants
         self.may_retry = False
         self.blocked_by: LockConflict | None = None
+        self.registration: Registration | None = None
         self._done: Done | None = None
         self._proposed_at = 0.0
         self._provenance: Provenance = NO_PROVENANCE
@@ -103,6 +107,10 @@ class SessionCommit:
                 transaction.check_commit()
             if block.temporary is not None or block.draft is not None:
                 self._take_temporary(transaction)
+            if self.registration is not None and self._commits_only_registration(self.registration, transaction):
+                proposing()
+                self._done = done
+                return False
         if transaction is None or not transaction.must_propose:
             if block.temporary is None or block.temporary.store_batch():
                 block.end(True)
@@ -129,6 +137,44 @@ class SessionCommit:
             self._propose_when_confirmed(transaction)
         else:
             self._services.committer.propose(transaction, self._provenance, self._metadata, self._decided)
+        return False
+
+    def register(self) -> int:
+        """Return the transaction's ID for SQL. The first call waits for a commit, and must be made in a task.
+
+        Raises:
+            SqlError: The journal accepts no commits.
+        """
+        transaction = self._block.current()
+        if (entry := self.registration) is None:
+            entry = self.registration = Registration()
+            self._block.is_used = True
+            self._services.transactions.register(entry)
+        waiting.wait(entry.decided)
+        if entry.refusal is not None:
+            self.registration = None
+            if entry.refusal.outcome in (*_TRANSIENT, Outcome.UNKNOWN):
+                raise SqlError("40001", "could not assign a transaction ID", hint="Retry the transaction.")
+            raise refusal(entry.refusal)
+        transaction.assigned_id = entry.txid
+        return entry.txid
+
+    def unregister(self, done: Callable[[], object] | None = None, *, commits: bool = False) -> None:
+        """End the transaction's registration, if it has one. The arguments are for `TransactionRegistry.remove`."""
+        entry, self.registration = self.registration, None
+        if entry is not None:
+            self._services.transactions.remove(entry, done, commits=commits)
+
+    def _commits_only_registration(self, entry: Registration, transaction: Transaction) -> bool:
+        """Make the commit end the registration. Return True if it has no other writes, and is now under way."""
+        if entry.txid != transaction.assigned_id or not entry.txid:  # The wait for the ID was canceled.
+            self.unregister()
+        elif not transaction.must_propose:
+            self.unregister(self._apply_temporary_rows, commits=True)
+            return True
+        elif not self._services.transactions.add_to_commit(entry, transaction):
+            self.may_retry = False
+            raise self.error_for(Verdict(Outcome.GIVEN_UP))
         return False
 
     def _take_temporary(self, transaction: Transaction) -> None:
@@ -207,6 +253,10 @@ class SessionCommit:
             done(None)
         else:
             transaction = block.transaction
+            if self.registration is not None:
+                self.registration.may_commit = verdict.outcome == Outcome.UNKNOWN
+                if verdict.relation == self.registration.ticket:
+                    verdict = Verdict(Outcome.GIVEN_UP)
             self.may_retry = (
                 transaction is not None
                 and verdict.outcome in _TRANSIENT

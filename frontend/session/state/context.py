@@ -41,6 +41,7 @@ from frontend.sql.system_catalog.text_search import configuration_setting
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.schema_checks import DEPENDENCIES_MAX, check_id, name_checks
 from frontend.wire.codec import messages
+from journal.event import FIRST_ORDERED_ID
 from journal.reads.in_flight import Entry
 from storage import waiting
 from storage.catalog.objects import Role
@@ -263,7 +264,10 @@ class SessionContext:
 
     @property
     def transaction_id(self) -> int:
-        return self.block.current().txid
+        transaction = self.block.current()
+        if transaction.assigned_id < FIRST_ORDERED_ID:
+            transaction.assigned_id = self.system.assign_transaction_id()  # A forked worker has its own copy.
+        return transaction.assigned_id
 
     @property
     def transaction_id_if_assigned(self) -> int | None:
@@ -274,7 +278,7 @@ class SessionContext:
         transaction = self.block.transaction
         if transaction is None or not (transaction.assigned_id or transaction.must_propose):
             return None
-        return transaction.txid
+        return self.transaction_id
 
     @property
     def has_snapshot(self) -> bool:

@@ -92,16 +92,13 @@ class CurrentStatement:
         The client must not have received any of the statement's results.
         """
         block = self._block
-        transaction = block.transaction
-        assert transaction is not None
         block.draft = None
         self._restore_session()
         self._constraints.pending.clear()
         self._participants.roll_back(None, runs_again=True)
         if block.cross_region_locks is not None:
             block.cross_region_locks.prepare_restart()
-        transaction.restart(self._services.view.snapshot)
-        block.reset_snapshot()
+        block.restart()
 
     def remember_settings(self) -> None:
         """Register a callback that restores the settings if the current statement is retried. Call before changing

@@ -26,7 +26,9 @@ def serve_open_transactions(services: Services) -> None:
 def local_status(services: Services, txid: int) -> str:
     """Return "in progress" or `ENDED` for one of this process's transaction IDs, or "unknown" if it is not used yet."""
     transactions = (session.block.transaction for session in services.sessions.open)
-    if any(each is not None and each.assigned_id == txid for each in transactions):
+    if services.transactions.is_open(txid) or any(
+        each is not None and each.assigned_id == txid for each in transactions
+    ):
         return "in progress"
     return ENDED if txid < services.backend.next_transaction_id() else "unknown"
 

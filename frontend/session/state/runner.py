@@ -39,7 +39,7 @@ from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from storage import optimizations
 from storage.catalog.objects import Table
 from storage.catalog.partitions import ancestors, has_columns_of, subtree, with_descendants
-from storage.waiting import WouldBlock
+from storage.waiting import Pending, WouldBlock
 
 if TYPE_CHECKING:
     from frontend.offload.offloadable import OffloadableSession
@@ -280,6 +280,18 @@ class Runner:
         tasks.uninterruptible = False
         if decided[0] is not None:
             raise decided[0]
+
+    def rollback(self) -> Generator[Signal, None, None]:
+        """Roll back the transaction. If it has an ID, also wait until `pg_current_snapshot()` no longer lists that."""
+        block, tasks, removed = self._block, self.session.tasks, Pending()
+        if is_registered := block.commit.registration is not None:
+            removed.callbacks.append(tasks.wake)
+            block.commit.unregister(removed.finish)
+        block.rollback()
+        tasks.uninterruptible = is_registered
+        while is_registered and not removed.is_done:
+            yield PARK
+        tasks.uninterruptible = False
 
     def _check_deferred(self) -> Generator[Signal, None, None]:
         if self._block.takes_snapshot:

@@ -402,6 +402,12 @@ class TransactionBlock:
             if self.transaction is not None:  # a terminated session has none
                 self.transaction.snapshot, self.snapshot_catalog = snapshot, catalog
 
+    def restart(self) -> None:
+        """Discard the transaction's writes and its ID, and move it to the latest snapshot."""
+        self.commit.unregister()
+        self.current().restart(self._view.snapshot)
+        self.reset_snapshot()
+
     def reset_snapshot(self) -> None:
         """Move a transaction that has read nothing yet to the latest snapshot, at any isolation level."""
         transaction = self.current()
@@ -464,6 +470,7 @@ class TransactionBlock:
             transaction.must_propose
             or transaction.locked_keys
             or self.draft is not None
+            or self.commit.registration is not None
             or self.session.portals.oldest_snapshot
         ):
             return False
@@ -589,6 +596,7 @@ class TransactionBlock:
             self.move("end")
         if self.is_used or self.constraints.pending:
             self._close_locks()
+            self.commit.unregister()
             self.modes.reset()
             self.constraints.reset()
             self.savepoints.stack.clear()
@@ -606,6 +614,7 @@ class TransactionBlock:
                 if transaction.locked_keys:
                     release_locks(transaction)
             self._close_locks()
+            self.commit.unregister()
             self.transaction = None
             self.draft = None
         if self.temporary is not None:

@@ -54,7 +54,9 @@ from frontend.transaction.messages import emit_message, queue_notification
 from frontend.transaction.read_set import ALL_TABLES
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
+from frontend.types.snapshots import make_snapshot
 from frontend.types.streamed_size import row_limit_bytes
+from journal.event import FIRST_ORDERED_ID
 from journal.log.lookup import author_of, positions_between, some_records
 from storage.catalog.objects import Sequence, Table, is_temporary
 from storage.encoding import keys
@@ -91,6 +93,33 @@ class SessionInformation:
         self._client = client
         self._activity = RegionActivity(client)
 
+    @runs_in_node
+    def assign_transaction_id(self) -> int:
+        """Register the transaction and return its ID. One that can never commit a change keeps its ordinary ID."""
+        client, block = self._client, self._client.block
+        if block.is_historical or client.context.is_read_only_session:
+            return block.current().txid
+        client.tasks.abandon_attempt()
+        return block.commit.register()
+
+    def transaction_snapshot(self, snapshot: int | None) -> str:
+        """Return the pg_snapshot value for a snapshot (µs) that the transaction reads at, or for its current one."""
+        block = self._client.block
+        transaction = block.current()
+        xmax, open_ids = self._open_transactions(block.settle(transaction.snapshot if snapshot is None else snapshot))
+        while xmax - 1 in open_ids:  # As in PostgreSQL, xmax follows the last transaction that has ended.
+            open_ids.remove(xmax := xmax - 1)
+        return make_snapshot(min(open_ids, default=xmax), xmax, open_ids - {transaction.assigned_id})
+
+    @runs_in_node
+    def _open_transactions(self, snapshot: int) -> tuple[int, set[int]]:
+        self._client.tasks.abandon_attempt()
+        registry = self._client.services.transactions
+        try:
+            return registry.next_id(snapshot, self._written_log), {*registry.open_at(snapshot, self._written_log)}
+        except IndexError:
+            raise SqlError("72000", "snapshot too old", detail="The journal no longer reaches back to it.") from None
+
     def transaction_status(self, txid: int) -> Steps[str]:
         """Return a transaction's status: "committed", "aborted", "in progress" or "unknown".
 
@@ -100,16 +129,24 @@ class SessionInformation:
             return "unknown"  # not a valid transaction ID
         own = self._client.block.transaction
         if own is not None and own.assigned_id == txid:
-            return "in progress"  # checked first, because the node does not know an ID that a forked worker assigned
+            return "in progress"
         return (yield from self._resolve(txid))
 
     @waits_in_node
     def _resolve(self, txid: int) -> Steps[str]:
-        services = self._client.services
-        if services.status_requests.is_own(txid):
-            status = local_status(services, txid)
-        elif (status := (yield from self._look_up(txid, fences=False))) == "in progress":
-            status = yield from services.status_requests.ask(txid)
+        services, ticket = self._client.services, txid
+        if txid >= FIRST_ORDERED_ID:
+            if (status := (yield from self._look_up(txid, fences=False))) != "in progress":
+                return status
+            if txid >= services.transactions.next_id(services.view.snapshot, self._written_log):
+                return "unknown"
+            ticket = services.transactions.open_at(services.view.snapshot, self._written_log).get(txid, 0)
+        if not ticket:
+            status = ENDED
+        elif services.status_requests.is_own(ticket):
+            status = local_status(services, ticket)
+        elif ticket != txid or (status := (yield from self._look_up(txid, fences=False))) == "in progress":
+            status = yield from services.status_requests.ask(ticket)
         return (yield from self._look_up(txid, fences=True)) if status == ENDED else status
 
     def _look_up(self, txid: int, *, fences: bool) -> Steps[str]:

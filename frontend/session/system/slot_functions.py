@@ -198,7 +198,7 @@ class SlotFunctions:
                         return rows, slot.confirmed_lsn if is_silent else reached
                     data = await waiting.call(output.encode, part)  # A row filter may have to wait.
                     counters.byte_count += len(data)
-                    for row in pgoutput.messages_of(data, part.txid & 0xFFFFFFFF, warn):
+                    for row in pgoutput.messages_of(data, part.xid, warn):
                         rows.append(row)
                         used += size_of(row) + ELEMENT_BYTES
                     check_memory_limit(used)

@@ -280,6 +280,9 @@ class Expressions:
         if implementation is None:
             raise unsupported(f"function {expression.signature}")
         function = self.function
+        if expression.signature in registry.SNAPSHOT_FUNCTIONS and "state" in function.parameters:
+            name = self.module.bind(implementation.call, "snapshot")
+            return lambda codes: f"{name}(state.context, state.cursor_view)", []
         if expression.variadic and expression.arguments and expression.signature.endswith("any)"):
             return self._spread(expression, implementation), [1] * count
         if implementation.inline is not None and not implementation.typed and not implementation.context:

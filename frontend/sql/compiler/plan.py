@@ -201,7 +201,7 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
                 return False
         elif isinstance(item, logical.Call):
             implementation = registry.SCALARS.get(item.signature)
-            if implementation is not None and implementation.blocking:
+            if implementation and (implementation.blocking or item.signature in registry.TRANSACTION_FUNCTIONS):
                 return False
         elif isinstance(item, logical.Append):
             if len(item.arms) > INLINE_ROWS_MAX and not item.is_single:

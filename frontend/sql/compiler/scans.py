@@ -261,7 +261,7 @@ class _Reader:
             return Binding(f"{tid}({self.key}, {self.stored})", False)
         if attribute == logical.XMIN:
             version = self.module.bind(operators.row_version, "row_version")
-            return Binding(f"{version}(state.transaction, {self.reads}, {self.key})", False)
+            return Binding(f"{version}(state.context, {self.reads}, {self.key})", False)
         if attribute == logical.TABLEOID:
             return Binding(str(self.table.oid), False)
         if attribute != logical.XMAX:

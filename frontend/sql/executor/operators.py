@@ -12,7 +12,7 @@ from typing import Any
 from zlib import crc32
 
 from frontend.errors import SqlError
-from frontend.transaction.transaction import Transaction
+from frontend.evaluation.context import Context
 from frontend.transaction.visibility import Reader
 from storage.encoding.keys import TEMPORARY_KEYS
 
@@ -144,13 +144,13 @@ def row_key_maker(keys: Sequence[Callable[[Any], Any] | None]) -> Callable[[tupl
     )
 
 
-def row_version(transaction: Transaction, reader: Reader, key: bytes) -> int:
+def row_version(context: Context, reader: Reader, key: bytes) -> int:
     """Return xmin: the low 32 bits of the row version's commit timestamp.
 
     For a row that the transaction itself wrote, return the low 32 bits of the transaction id.
     """
     if reader.written(key) is not None:
-        return transaction.txid & 0xFFFFFFFF
+        return context.transaction_id & 0xFFFFFFFF
     if key >= TEMPORARY_KEYS:  # These rows have no versions, but optimistic locking must still notice a change.
         return crc32(reader.peek(key) or b"")
     found = reader.store.get_version(key, reader.snapshot)

@@ -8,8 +8,8 @@ from frontend.sql.plan import logical, walk
 from storage.catalog.objects import FIRST_USER_OID
 from storage.catalog.type_oids import holds_labels
 
-_WITH_EFFECTS = tuple([f"{name}(" for name in ("txid_current", "pg_current_xact_id", *CHECK_DOMAINS)])
-"""Stable functions that may have a side effect."""
+_WITH_EFFECTS = (*registry.TRANSACTION_FUNCTIONS, *[f"{name}(" for name in CHECK_DOMAINS])
+"""Stable functions that may wait or have a side effect."""
 
 _UNKNOWN_AT_START = (logical.ColumnRef, logical.Plan, logical.SetReturningCall)
 

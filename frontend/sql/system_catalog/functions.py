@@ -678,7 +678,7 @@ def transaction_status(context: Context, txid: int) -> Generator[float, None, st
 
     An `aborted` transaction can never commit, so it is safe to retry. If its node does not answer within six seconds,
     the function aborts it. The result is `unknown` if the queried node cannot reach a quorum, or if the journal does
-    not retain enough history. A transaction that wrote nothing is not in the journal, and counts as `aborted`.
+    not retain enough history.
     `txid_status` and `pg_xact_status` are PostgreSQL's names for this function, and return NULL instead of `unknown`.
     Get the transaction id from `txid_current()` before the commit, or from the DETAIL of error 40003 afterwards.
     """

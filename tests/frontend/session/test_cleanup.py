@@ -298,7 +298,8 @@ def test_a_copy_that_has_waited_notices_ddl_of_another_region() -> None:
                 rows.write("-5\t1\n-6\t1\n")
 
         with while_waiting(db, copy) as result, connect(cluster.gateways[1]) as far:
-            far.execute("ALTER TABLE c ADD CHECK (v > 0)")
+            # Under READ COMMITTED, the DDL would wait for the COPY's lock.
+            far.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; ALTER TABLE c ADD CHECK (v > 0); COMMIT")
         assert isinstance(result.exception(), errors.SerializationFailure)
 
 

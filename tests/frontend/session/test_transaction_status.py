@@ -31,7 +31,7 @@ def table(boreal: Server) -> None:
 
 
 def test_a_forked_worker_sees_its_own_transaction_in_progress(boreal: Server) -> None:
-    """The statement's text is so long that it runs in a worker, which assigns the ID without the node's knowledge."""
+    """The statement's text is so long that it runs in a worker, which asks the node for the ID."""
     with boreal.connect(autocommit=False) as connection:
         own = f"select sys.transaction_status(txid_current()) /* {'padding ' * 5000} */"
         assert value(connection, own) == "in progress"
@@ -73,7 +73,7 @@ def test_several_ids_in_one_query_and_in_expressions(boreal: Server) -> None:
         rows = connection.execute(
             "select sys.transaction_status(each) || '!' from unnest(%s::int8[]) each", (ids,)
         ).fetchall()
-        assert rows == [("aborted!",)] * 3
+        assert rows == [("committed!",)] * 3
 
 
 def test_function_is_listed_in_the_catalog(boreal: Server) -> None:

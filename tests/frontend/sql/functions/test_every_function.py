@@ -45,6 +45,8 @@ VALUES: dict[str, list[str]] = {
     "oid": ["1259::oid", "10::oid", "23::oid"],
     "xid": ["'5'::xid", "'7'::xid"],
     "xid8": ["'5'::xid8", "'7'::xid8"],
+    "pg_snapshot": ["'3:9:5,6'::pg_snapshot", "'6:6:'::pg_snapshot"],
+    "txid_snapshot": ["'3:9:5,6'::txid_snapshot", "'6:6:'::txid_snapshot"],
     "cid": ["'5'::cid"],
     "tid": ["'(1,2)'::tid", "'(1,3)'::tid"],
     "pg_lsn": ["'0/1'::pg_lsn", "'1/0'::pg_lsn"],
@@ -173,6 +175,8 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "pg_current_wal_flush_lsn": ("pg_current_wal_flush_lsn() > '0/0'",),
     "pg_current_wal_insert_lsn": ("pg_current_wal_insert_lsn() > '0/0'",),
     "pg_current_wal_lsn": ("pg_current_wal_lsn() > '0/0'",),
+    "pg_current_snapshot": ("pg_snapshot_xmin(pg_current_snapshot()) <= pg_current_xact_id()",),
+    "txid_current_snapshot": ("txid_snapshot_xmin(txid_current_snapshot()) <= txid_current()",),
     "pg_current_xact_id": ("pg_current_xact_id() = pg_current_xact_id()",),
     "pg_current_xact_id_if_assigned": (
         "coalesce(pg_current_xact_id_if_assigned(), pg_current_xact_id()) = pg_current_xact_id()",

@@ -1,0 +1,109 @@
+"""A reader that polls below xmin receives every row, from writers in two regions and across failures."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import cycle
+from pathlib import Path
+from threading import Event
+
+import psycopg
+import pytest
+
+from deploy.server.sandbox.local_cluster import LocalCluster
+from frontend.services.transaction_registry import GONE_POLLS
+from tests.cluster.test_three_regions import connect, eventually, full_nodes, lead, value
+from tests.wan import make_regions
+
+ROWS, WRITERS, ROWS_PER_TRANSACTION = 50_000, 20, 10
+XMIN = "pg_snapshot_xmin(pg_current_snapshot())"
+POLL = f"SELECT tx, n FROM outbox WHERE (tx, n) > (%s::xid8, %s) AND tx < {XMIN} ORDER BY tx, n LIMIT 500"
+
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
+    made = make_regions(tmp_path)
+    try:
+        for node in made.nodes:
+            made.start(node.name)
+        made.wait_until_ready([node.name for node in made.nodes])
+        with connect(made, lead(made)) as db:
+            db.execute("CREATE TABLE outbox (tx xid8 DEFAULT pg_current_xact_id(), n int UNIQUE, PRIMARY KEY (tx, n))")
+        yield made
+    finally:
+        made.stop()
+
+
+def write(cluster: LocalCluster, number: int, stopped: Event) -> None:
+    """Insert one writer's share of the rows. Some transactions are long, and some are rolled back and repeated."""
+    chance, name = random.Random(number), full_nodes(cluster)[number % 2]
+    left = list(range(number * ROWS_PER_TRANSACTION, ROWS, WRITERS * ROWS_PER_TRANSACTION))
+    while left and not stopped.wait(0.2):
+        with suppress(psycopg.OperationalError), connect(cluster, name) as db:
+            while left and not stopped.is_set():
+                rows = f"SELECT generate_series({left[-1]}, {left[-1] + ROWS_PER_TRANSACTION - 1})"
+                db.execute(f"BEGIN; INSERT INTO outbox (n) {rows} ON CONFLICT DO NOTHING")
+                time.sleep(chance.choices([0, 0.2, 3], [490, 9, 1])[0])
+                if db.execute("COMMIT" if chance.random() < 0.97 else "ROLLBACK").statusmessage == "COMMIT":
+                    left.pop()
+
+
+def poll(cluster: LocalCluster, received: list[object], written: Event) -> None:
+    """Read the outbox, alternately in both regions, until the writers have ended and no row follows."""
+    last: tuple[object, ...] = "0", 0
+    for name in cycle(full_nodes(cluster)):
+        time.sleep(0.05)
+        with suppress(psycopg.OperationalError), connect(cluster, name) as db:
+            for _ in range(5):
+                rows = db.execute(POLL, last).fetchall()
+                received += [n for _, n in rows]
+                last = rows[-1] if rows else last
+                time.sleep(0 if rows else 0.05)
+            if written.is_set() and not db.execute(POLL.replace(f"tx < {XMIN}", "true"), last).fetchall():
+                return
+
+
+def test_no_row_is_missed_when_the_leader_is_killed(cluster: LocalCluster) -> None:
+    received, stopped = list[object](), Event()
+    with ThreadPoolExecutor(WRITERS + 1) as pool:
+        writers = [pool.submit(write, cluster, number, stopped) for number in range(WRITERS)]
+        poller = pool.submit(poll, cluster, received, stopped)
+        try:
+            eventually(lambda: len(received) > ROWS // 10, 300)
+            cluster.kill(leader := lead(cluster))
+            eventually(lambda: len(received) > ROWS * 0.45, 400)  # The dead node's transactions must not stop it.
+            cluster.start(leader)
+            for writer in writers:
+                writer.result()
+        finally:
+            stopped.set()
+        poller.result()
+    assert len(received) == ROWS
+    assert set(received) == set(range(ROWS))
+
+
+def test_a_long_transaction_is_aborted_only_if_its_node_is_silent(cluster: LocalCluster) -> None:
+    leader = lead(cluster)
+    [other] = set(full_nodes(cluster)) - {leader}
+    with connect(cluster, leader) as reader, connect(cluster, other) as early, connect(cluster, other) as late:
+        for number, writer in enumerate((early, late)):
+            writer.execute(f"BEGIN; INSERT INTO outbox (n) VALUES ({number})")
+        first, second = [value(writer, "SELECT pg_current_xact_id()") for writer in (early, late)]
+        time.sleep(GONE_POLLS + 4)
+        assert value(reader, f"SELECT {XMIN}") == first
+        cluster.pause(other)
+        early.pgconn.send_query(b"COMMIT")  # Its node proposes it before it learns of the removal.
+        eventually(lambda: value(reader, f"SELECT {XMIN} > '{second}'"), 120)
+        cluster.resume(other)
+        assert [each.status for each in iter(early.pgconn.get_result, None)] == [psycopg.pq.ExecStatus.FATAL_ERROR]
+        cluster.wait_until_ready([other])
+        eventually(lambda: value(early, "SELECT count(*) = 0 FROM outbox"))
+        with pytest.raises(psycopg.errors.SerializationFailure, match="aborted by another node"):
+            late.execute("COMMIT")
+        assert value(reader, "SELECT count(*) FROM outbox") == 0
