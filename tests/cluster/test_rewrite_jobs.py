@@ -312,6 +312,19 @@ def test_a_resumed_job_repeats_all_side_effects(db: Connection) -> None:
     assert first_row(db, "select c, last_value from calls, tries") == (ROWS // 50, 2)
 
 
+def test_a_resumed_job_keeps_no_row_with_an_aborted_id(db: Connection) -> None:
+    fill(db, SCRIPTS["partitions"][0])
+    db.execute(
+        """create sequence tries;
+        create function stamp(id int, client int) returns int8 language plpgsql as $$ begin
+        if id = 1200 and pg_backend_pid() <> client and nextval('tries') = 1
+        then raise serialization_failure; end if; return txid_current(); end $$"""
+    )
+    db.execute(f"alter table t alter n type int8 using stamp(id, {db.info.backend_pid})")
+    query = "select count(distinct n), txid_status(min(n)), min(last_value) from t, tries"
+    assert first_row(db, query) == (1, "committed", 2)
+
+
 CONCURRENT = {
     "insert into other values (1)": "select count(*) = 1 from other",
     "alter table other add b int": "select count(b) = 0 from other",

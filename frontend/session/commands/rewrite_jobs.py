@@ -161,6 +161,7 @@ class BatchCopier:
                 self._limit_chunk(len(pairs), batch.buffer.bytes - written_bytes)
             # A crash loses the side effects of the expressions, so all rows must then be computed again.
             has_effects = transaction.buffer.bytes != size_bytes or self._uses_uncommitted_sequence()
+            has_effects |= self._client.block.commit.registration is not None  # The rows may contain its ID.
             self._commit(batch, CopiedRows(after.storage, self._rows, b"" if has_effects else self._hash.digest()))
         if any(key.startswith(row_range(before.storage)[0]) for key in transaction.writes):
             raise unsupported(f'changing the rows of "{before.name}" in the statement that rewrites it as a job')

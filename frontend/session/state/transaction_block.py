@@ -568,6 +568,8 @@ class TransactionBlock:
             self.end(False)
             return False
         self.savepoints.abort_innermost()
+        if self.commit.registration is not None and not self.savepoints:
+            self._services.transactions.remove(self.commit.registration)  # An idle client must not hold back xmin.
         return True
 
     def end(self, committed: bool) -> None:

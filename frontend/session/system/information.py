@@ -50,6 +50,7 @@ from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan, SchemaChangeScan
 from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.locks import MustRetry
 from frontend.transaction.messages import emit_message, queue_notification
 from frontend.transaction.read_set import ALL_TABLES
 from frontend.transaction.transaction import Transaction
@@ -99,11 +100,12 @@ class SessionInformation:
         client, block = self._client, self._client.block
         if block.is_historical or client.context.is_read_only_session:
             return block.current().txid
-        client.tasks.abandon_attempt()
+        self._require_task()
         return block.commit.register()
 
     def transaction_snapshot(self, snapshot: int | None) -> str:
         """Return the pg_snapshot value for a snapshot (µs) that the transaction reads at, or for its current one."""
+        self._require_task()
         block = self._client.block
         transaction = block.current()
         xmax, open_ids = self._open_transactions(block.settle(transaction.snapshot if snapshot is None else snapshot))
@@ -111,9 +113,13 @@ class SessionInformation:
             open_ids.remove(xmax := xmax - 1)
         return make_snapshot(min(open_ids, default=xmax), xmax, open_ids - {transaction.assigned_id})
 
+    def _require_task(self) -> None:
+        """Raise `MustRetry` in a message handler, which cannot wait. A domain's CHECK can run there, even at Bind."""
+        if self._client.replies.worker_side is None and not self._client.tasks.is_running_here:
+            raise MustRetry
+
     @runs_in_node
     def _open_transactions(self, snapshot: int) -> tuple[int, set[int]]:
-        self._client.tasks.abandon_attempt()
         registry = self._client.services.transactions
         try:
             return registry.next_id(snapshot, self._written_log), {*registry.open_at(snapshot, self._written_log)}
