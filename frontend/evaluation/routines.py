@@ -9,6 +9,7 @@ from msgspec import Struct
 
 if TYPE_CHECKING:
     from frontend.builtin.registry import Accumulator
+    from frontend.evaluation.ddl_report import DdlEvent
     from frontend.evaluation.trigger_data import Row, TriggerData
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Table, View
@@ -55,6 +56,7 @@ class Routines(Protocol):
 
     depth: int
     is_compiling: bool
+    ddl_event: DdlEvent | None
 
     def call(self, site: CallSite, arguments: Sequence[Any]) -> Any:
         """Run a function and return its value. The caller has handled NULL arguments of a strict function."""

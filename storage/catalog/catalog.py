@@ -36,6 +36,7 @@ from storage.catalog.objects import (
     DATABASE_OID,
     CatalogObject,
     Database,
+    EventTrigger,
     Extension,
     Index,
     InstalledType,
@@ -81,7 +82,7 @@ class Catalog:
     __slots__ = (
         "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name",
         "_database_by_name", "_derived", "_indexes", "_members", "_protected", "database_oid", "extensions",
-        "objects", "temporary_schema", "version",
+        "event_triggers", "objects", "temporary_schema", "version",
     )  # fmt: skip
 
     def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:
@@ -101,6 +102,7 @@ class Catalog:
         self._indexes: dict[KeysOf, KeyIndex] = {}  # shared with the catalogs that `replace` makes
         self._protected: tuple[object, Catalog | None] = (None, None)
         self.extensions: Mapping[str, Extension] = {}
+        self.event_triggers: Mapping[str, EventTrigger] = {}
         self._update_lookups((), objects.values())
 
     def replace(self, changed: dict[int, CatalogObject | None], version: int) -> Catalog:
@@ -389,6 +391,8 @@ def _lookup_keys(item: CatalogObject) -> list[tuple[str, Hashable]]:
             return [("_by_name", (item.schema, item.name))]
         case Schema():
             return [("_schema_by_name", name) for name in (item.name, *["pg_temp"] * is_temporary(item.oid))]
+        case EventTrigger():
+            return [("event_triggers", item.name)]
         case Role():
             return [("_role_by_name", item.name)]
         case Database():

@@ -24,9 +24,8 @@ from storage.catalog.objects import (
     DATABASE_OID,
     CatalogObject,
     Database,
-    Extension,
+    DatabaseMember,
     Locale,
-    Publication,
     Role,
     Schema,
     Table,
@@ -125,7 +124,7 @@ class Catalogs:
         """Return the database OID or `_SHARED` for a new or changed object; None if its schema is gone."""
         if isinstance(item, Role | Database):
             return _SHARED
-        if isinstance(item, Schema | Publication | Extension):
+        if isinstance(item, DatabaseMember):
             return item.database
         schema = changed.get(item.schema)
         return schema.database if isinstance(schema, Schema) else self._home_before(item.schema)

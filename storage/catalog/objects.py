@@ -875,6 +875,21 @@ class Extension(Record, frozen=True, kw_only=True, tag="extension"):
     types: tuple[InstalledType, ...] = ()
 
 
+class EventTrigger(Record, frozen=True, kw_only=True, tag="event trigger"):
+    """A trigger on the DDL of a database.
+
+    Attributes:
+        tags: The command tags of WHEN TAG IN, or none for all commands.
+        enabled: As in `Trigger`.
+    """
+
+    database: int
+    event: str
+    function: int
+    tags: tuple[str, ...] = ()
+    enabled: str = "O"
+
+
 class SchemaMember(Record, frozen=True, kw_only=True):
     """An object in a schema that is neither a relation nor a type. Each subclass has a namespace of its own.
 
@@ -1013,7 +1028,9 @@ TextSearchObject = TextSearchDictionary | TextSearchConfiguration
 
 Member = Routine | Collation | TextSearchObject | ExtendedStatistics
 Relation = Table | View | Index | Sequence
-CatalogObject = Schema | Relation | MaterializedView | Role | Database | Publication | UserType | Extension | Member
+DatabaseMember = Schema | Publication | Extension | EventTrigger
+"""The records that store the OID of their database."""
+CatalogObject = DatabaseMember | Relation | MaterializedView | Role | Database | UserType | Member
 
 
 class Traits(NamedTuple):
@@ -1027,7 +1044,7 @@ class Traits(NamedTuple):
     """
 
     system_catalog: str
-    family: Literal["relation", "type", "member", "schema", "extension", "publication", "shared"]
+    family: Literal["relation", "type", "member", "schema", "extension", "publication", "event trigger", "shared"]
     acl_kind: Literal["table", "sequence", "schema", "database", "function", "type"] = "table"
     record_format: int = 0
 
@@ -1041,6 +1058,7 @@ TRAITS: dict[type[Record], Traits] = {
     TextSearchDictionary: Traits("pg_ts_dict", "member"),
     TextSearchConfiguration: Traits("pg_ts_config", "member"),
     ExtendedStatistics: Traits("pg_statistic_ext", "member"),
+    EventTrigger: Traits("pg_event_trigger", "event trigger"),
     Schema: Traits("pg_namespace", "schema", "schema"),
     Extension: Traits("pg_extension", "extension"),
     Publication: Traits("pg_publication", "publication"),

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct
 from psycopg.errors import InvalidSchemaName, UndefinedTable
 
+from deploy.tools.importer.rows import disable_event_triggers
 from deploy.tools.importer.schema import Definition, Table
 from deploy.tools.importer.sessions import PREFIX, Session, literal, value
 
@@ -173,4 +174,5 @@ class ProgressStore:
     def drop(self) -> None:
         """Remove the import from the database."""
         with self.transaction():
-            self._target.execute(f"DROP SCHEMA {PREFIX} CASCADE")
+            enabling = disable_event_triggers(self._target)
+            self._target.execute("; ".join([f"DROP SCHEMA {PREFIX} CASCADE", *enabling]))

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from deploy.tools.importer.schema import Table
-from deploy.tools.importer.sessions import Session, column, computing, literal, value
+from deploy.tools.importer.sessions import Session, computing, literal, value
 
 
 class Checksum(NamedTuple):
@@ -70,10 +70,18 @@ def checksum(session: Session, table: Table) -> Checksum:
 
 def disable_triggers(target: Session) -> list[str]:
     """Disable the ALWAYS and REPLICA triggers, which fire in the import's session. Return the SQL that enables them."""
-    triggers = """SELECT format('ALTER TABLE ONLY %s {} TRIGGER %I', tgrelid::regclass, {} tgname) FROM pg_trigger
-                  WHERE tgenabled IN ('A', 'R')"""
-    mode = "CASE tgenabled WHEN 'A' THEN 'ALWAYS' ELSE 'REPLICA' END,"
-    enabling: list[str] = column(target, triggers.format("ENABLE %s", mode))
-    for statement in column(target, triggers.format("DISABLE", "")):
-        target.execute(statement)
-    return enabling
+    last = disable_event_triggers(target)
+    triggers = "SELECT format('ALTER TABLE ONLY %s', tgrelid::regclass), format('TRIGGER %I', tgname), tgenabled"
+    return _disable(target, f"{triggers} FROM pg_trigger") + last
+
+
+def disable_event_triggers(target: Session) -> list[str]:
+    """Do what `disable_triggers` does, for event triggers alone."""
+    return _disable(target, "SELECT format('ALTER EVENT TRIGGER %I', evtname), '', evtenabled FROM pg_event_trigger")
+
+
+def _disable(target: Session, query: str) -> list[str]:
+    found = target.execute(f"SELECT * FROM ({query}) t (head, tail, mode) WHERE mode IN ('A', 'R')").fetchall()
+    for head, tail, _ in found:
+        target.execute(f"{head} DISABLE {tail}")
+    return [f"{head} ENABLE {'ALWAYS' if mode == 'A' else 'REPLICA'} {tail}" for head, tail, mode in found]

@@ -17,8 +17,10 @@ from typing import TYPE_CHECKING
 
 from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.errors import SqlError
+from frontend.evaluation.ddl_report import DdlReport
 from frontend.offload.tasks import Signal
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl, require_alone
+from frontend.session.commands.event_triggers import EventTriggers
 from frontend.session.commands.lock_table import has_writers
 from frontend.sql.ddl.maintenance.reindex_cluster import index_of_step
 from frontend.sql.ddl.table_parts.index_jobs import defer
@@ -72,6 +74,8 @@ def _needs_job(client: Client, node: ast.CreateIndex, arguments: Arguments) -> b
         return False  # the DDL statement reports the error
     if not isinstance(table, Table) or node.method in VECTOR_METHODS:
         return False
+    if EventTriggers(client, node).tag:
+        return False  # A trigger must be able to undo the statement, which a rewrite job allows.
     size_bytes = table_bytes(client.view.store, client.view.snapshot, table)
     return size_bytes * INDEX_ROOM_FACTOR > SessionEnvironment(client, arguments).room_bytes()
 
@@ -88,12 +92,14 @@ def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Sig
         raise SqlError("25001", f"{what} cannot be executed within a pipeline")
     # Use READ COMMITTED regardless of the session's level, so that the DDL waits instead of failing on a conflict.
     block.modes.serializable, block.modes.read_committed, block.is_used = False, True, True
-    environment = SessionEnvironment(client, arguments)
-    tag = yield from client.runner.until_committed(lambda: _define(client, node, environment))
+    environment, triggers = SessionEnvironment(client, arguments), EventTriggers(client, node)
+    tag = yield from client.runner.until_committed(lambda: _define(client, node, environment, triggers))
     for job in environment.submitted:
         yield from until_over(client, job)
     for step in environment.later or ():
         yield from run(client, step, arguments)
+    if triggers.tag:
+        yield from client.runner.until_committed(triggers.end)
     return str(tag)
 
 
@@ -116,29 +122,32 @@ def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) ->
     """
     environment = SessionEnvironment(client, arguments, locks_changes=False)
 
-    def define() -> Generator[Signal, None, None]:
+    def define(report: DdlReport | None) -> Generator[Signal, None, None]:
         environment.submitted.clear()
-        yield from execute_ddl(client, node, environment)
+        yield from execute_ddl(client, node, environment, report)
         for job in environment.submitted:
             defer(environment, job, client.services.backend.node_id)
 
-    yield from client.runner.until_committed(lambda: client.runner.execute(define))
+    yield from client.runner.until_committed(lambda: EventTriggers(client, node).execute(define))
     return environment.submitted
 
 
-def _define(client: Client, node: Concurrent, environment: SessionEnvironment) -> Generator[Signal, None, str]:
+def _define(
+    client: Client, node: Concurrent, environment: SessionEnvironment, triggers: EventTriggers
+) -> Generator[Signal, None, str]:
     transaction = client.block.current()
     if transaction.read_only and not isinstance(node, ast.Vacuum):
         kind = "CREATE INDEX" if isinstance(node, ast.CreateIndex) else type(node).__name__.upper()
         raise SqlError("25006", f"cannot execute {kind} in a read-only transaction")
+    yield from triggers.start()
     yield from _lock_table_with_backoff(client, node)
 
-    def define() -> Generator[Signal, None, str]:
+    def define(report: DdlReport | None) -> Generator[Signal, None, str]:
         environment.submitted.clear()
         environment.later = None if client.context.is_rollback_only else []
-        return (yield from execute_ddl(client, node, environment))
+        return (yield from execute_ddl(client, node, environment, report))
 
-    return str((yield from client.runner.execute(define)))
+    return (yield from triggers.run(define))
 
 
 def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Signal, None, None]:

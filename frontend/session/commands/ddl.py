@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from frontend.access.privileges import has_lost_privileges
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.ddl_report import DdlReport
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.modules import import_all
 from frontend.offload.tasks import TICK, Signal, is_sleep
@@ -24,7 +25,7 @@ from frontend.session.state.table_locks import checks_below, checks_of, take_loc
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
-from frontend.sql.ddl import invariants, lock_levels
+from frontend.sql.ddl import invariants, lock_levels, reports
 from frontend.sql.ddl.administration import schemas
 from frontend.sql.ddl.draft import CatalogDraft, share_of
 from frontend.sql.ddl.environment import EXECUTORS, Batch, Copier, DdlEnvironment, QueryRun, Steps, executes
@@ -55,7 +56,7 @@ if TYPE_CHECKING:
 class SessionEnvironment:
     """The session's implementation of `DdlEnvironment`."""
 
-    __slots__ = ("_arguments", "_client", "copier", "later", "locks_changes", "submitted")
+    __slots__ = ("_arguments", "_client", "copier", "later", "locks_changes", "report", "submitted")
 
     def __init__(self, client: Client, arguments: Arguments, *, locks_changes: bool = True) -> None:
         self.locks_changes = locks_changes
@@ -64,6 +65,7 @@ class SessionEnvironment:
         self.submitted: list[Job] = []
         self.later: list[ast.Reindex] | None = None
         self.copier: Copier | None = None
+        self.report: DdlReport | None = None
 
     @property
     def transaction(self) -> Transaction:
@@ -243,6 +245,8 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         if environment.locks_changes:
             changed = {*draft.touched[start:], *draft.held[held_count:]}
             lock_levels.lock_changed(environment, statement, before, changed, named)
+        if environment.report is not None:
+            reports.add_statement(environment, statement, before, touched)
     finally:
         del draft.touched[start:], draft.held[held_count:]
         draft.scanned.clear()
@@ -322,11 +326,11 @@ def require_alone(client: Client, statement: ast.Statement) -> str:
 
 
 def execute_ddl(
-    client: Client, statement: ast.Statement, environment: SessionEnvironment
+    client: Client, statement: ast.Statement, environment: SessionEnvironment, report: DdlReport | None
 ) -> Generator[Signal, None, str]:
-    """Run a DDL statement in a session and return its command tag."""
+    """Run a DDL statement in a session, fill the report for its event triggers, and return its command tag."""
     require_alone(client, statement)
-    block = client.block
+    block, environment.report = client.block, report
     # The enclosing statement would go on with the catalog records that it has read before.
     if block.statement.refuses_ddl or is_checking_domain():
         raise unsupported("DDL in a function that a domain or another DDL statement calls")

@@ -16,12 +16,14 @@ import msgspec
 
 from frontend.access.privileges import Principal, denied, object_kind, restricted
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.ddl_report import DdlReport
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.offload.tasks import TICK, Signal
 from frontend.services.plans.plan_cache import NO_ARGUMENTS, PLANNABLE, Arguments, PlannedStatement
 from frontend.session.commands import concurrent_index, cursors, lock_table, rewrite_jobs, routines, transactions
 from frontend.session.commands.audit import note_ddl
 from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, execute_ddl
+from frontend.session.commands.event_triggers import EventTriggers
 from frontend.session.commands.explain import explain_columns, explain_statement
 from frontend.session.state import as_of, identity
 from frontend.session.state.clock import postgres_now
@@ -32,6 +34,7 @@ from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.binder.procedures import procedure_columns
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl.arguments.setting_values import written_value
+from frontend.sql.ddl.command_tags import command_name
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
@@ -99,8 +102,7 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         SqlError: Any error of the statement; 0A000 if it is not supported.
     """
     if client.context.is_read_only_session and type(node) not in READING and not _is_tried(client, node):
-        name = node.name if isinstance(node, ast.UnsupportedStatement) else command_name(node)
-        raise read_only.refused(f"execute {name}")
+        raise read_only.refused(f"execute {command_name(node)}")
     if client.context.is_restricted:
         if isinstance(node, ast.Prepare | ast.Deallocate | ast.Listen | ast.Unlisten | ast.CloseCursor):
             raise restricted(f"execute {command_name(node)}")
@@ -126,10 +128,8 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
             error.__traceback__ = None  # It would keep the attempt's rows for as long as the job takes.
             result = CommandResult(command_name(node))
             yield from rewrite_jobs.submit_and_wait(client, target, text, result.tag)
-    elif isinstance(node, ast.UnsupportedStatement):
-        raise unsupported(node.name)
     else:
-        raise unsupported(_spelled(type(node).__name__))
+        raise unsupported(command_name(node))
     note_ddl(client, node, text)
     return result
 
@@ -140,7 +140,7 @@ def _dispatch_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> 
     if isinstance(node, ast.CreateIndex) and node.asynchronous and concurrent_index.must_defer(client, node):
         jobs = yield from concurrent_index.run_deferred(client, node, arguments)
         return CommandResult("CREATE INDEX", _JOB_COLUMNS, [(job.job_id,) for job in jobs])
-    work = partial(client.runner.execute, partial(_run_ddl, client, node, arguments))
+    work = partial(EventTriggers(client, node).execute, partial(_run_ddl, client, node, arguments))
     # Once the client has a job's ID, the statement can no longer be retried.
     is_job = isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous
     result: CommandResult = (
@@ -158,32 +158,6 @@ def _is_tried(client: Client, node: ast.Statement) -> bool:
     """
     is_harmless = client.block.state.in_block or client.services.options.is_disposable
     return client.context.tries_changes and is_harmless and isinstance(node, DDL_STATEMENTS)
-
-
-def command_name(node: ast.Statement) -> str:
-    """Return PostgreSQL's name for a DDL statement, such as "ALTER TABLE"."""
-    if isinstance(node, ast.Drop):
-        return f"DROP {node.kind.upper()}"
-    if isinstance(node, ast.AlterTable | ast.SetSchema | ast.SetOwner):
-        return f"ALTER {node.kind.upper()}"
-    if isinstance(node, ast.Rename):
-        return f"ALTER {(node.relation_kind if node.relation is not None else node.kind).upper()}"
-    if isinstance(node, ast.CreateTable) and node.query is not None:
-        return "CREATE TABLE AS"
-    if isinstance(node, ast.Grant | ast.GrantRole):
-        return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, ast.GrantRole) else "")
-    if isinstance(node, ast.IamGrant):
-        return "AWS IAM GRANT" if node.grant else "AWS IAM REVOKE"
-    if isinstance(node, ast.CreateRoutine | ast.AlterRoutine):
-        return f"{'CREATE' if isinstance(node, ast.CreateRoutine) else 'ALTER'} {node.kind.upper()}"
-    if isinstance(node, ast.Truncate):
-        return "TRUNCATE TABLE"
-    return _spelled(type(node).__name__)
-
-
-def _spelled(name: str) -> str:
-    """Convert a class name to SQL keywords: CreateTable → CREATE TABLE."""
-    return "".join(" " + letter if letter.isupper() else letter for letter in name).strip().upper()
 
 
 def columns_of(client: Client, node: ast.Statement | None, types: Sequence[int]) -> Sequence[Column] | None:
@@ -472,7 +446,7 @@ def _writes_last(node: ast.Statement) -> bool:
     return isinstance(node, ast.CreateIndex) or (isinstance(node, ast.Cluster) and node.relation is not None)
 
 
-def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps:
+def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments, report: DdlReport | None) -> Steps:
     transaction = client.block.current()
     if transaction.read_only and not isinstance(node, ast.Vacuum):
         raise SqlError("25006", f"cannot execute {command_name(node)} in a read-only transaction")
@@ -487,7 +461,7 @@ def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps
     if client.block.statement.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
         transaction.buffer.write_only = WriteOnlyBuffer()
     environment = SessionEnvironment(client, arguments)
-    tag = yield from execute_ddl(client, node, environment)
+    tag = yield from execute_ddl(client, node, environment, report)
     if isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous:
         return CommandResult(tag, _JOB_COLUMNS, [(job.job_id,) for job in environment.submitted])
     return CommandResult(tag)

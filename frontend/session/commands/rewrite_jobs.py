@@ -22,11 +22,13 @@ import msgspec
 from msgspec.structs import replace
 
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.ddl_report import DdlReport
 from frontend.offload.tasks import Signal
 from frontend.services.plans.plan_cache import NO_ARGUMENTS
 from frontend.session.commands.audit import note_ddl
 from frontend.session.commands.concurrent_index import until_over
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
+from frontend.session.commands.event_triggers import EventTriggers
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.table_parts import index_jobs
 from frontend.sql.ddl.table_parts.table_rewrite import CHUNK_ROWS
@@ -96,15 +98,15 @@ def run(client: Client, job: Job, sql: str) -> Generator[Signal, None, None]:
     block.modes.serializable, block.modes.read_committed, block.is_used = False, True, True
     (parsed,) = client.services.planner.parse(sql)
 
-    def attempt() -> Generator[Signal, None, None]:
+    def attempt(report: DdlReport | None) -> Generator[Signal, None, None]:
         client.context.transaction_us = job.started_us  # now() must not change when the job resumes.
         environment.copier = copier = BatchCopier(client, job)
-        yield from execute_ddl(client, parsed.statement, environment)
+        yield from execute_ddl(client, parsed.statement, environment, report)
         block.advance_snapshot()
         copier.require_current(environment.transaction)
         index_jobs.end_rewrite(environment.transaction, environment.draft, job, copier.rewrite)
 
-    yield from client.runner.execute(attempt)
+    yield from EventTriggers(client, parsed.statement).execute(attempt)
     note_ddl(client, parsed.statement, sql)  # The session that has submitted the job may be gone.
     yield from client.runner.commit()
 

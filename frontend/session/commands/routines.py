@@ -69,6 +69,7 @@ from storage.waiting import ReadFailed, require_stack
 
 if TYPE_CHECKING:
     from frontend.builtin.registry import Accumulator
+    from frontend.evaluation.ddl_report import DdlEvent
     from frontend.evaluation.trigger_data import Row, TriggerData
     from frontend.session.state.client import Client
     from frontend.sql.binder.statement import Variables
@@ -125,6 +126,7 @@ class SessionRoutines:
     Attributes:
         depth: The number of running routines.
         is_compiling: A body is being compiled, which resolves some of its names.
+        ddl_event: The event of the innermost running event trigger.
     """
 
     def __init__(self, client: Client, command: Command) -> None:
@@ -134,6 +136,7 @@ class SessionRoutines:
         self.scope = client.context.scope
         self.depth = 0
         self.is_compiling = False
+        self.ddl_event: DdlEvent | None = None
         self._is_top = False  # The statements of the running body are not nested.
         self._may_commit = False
         self._is_read_only = False  # The running routine is not VOLATILE.
@@ -217,6 +220,14 @@ class SessionRoutines:
         if site is None:
             self._bodies.put(key, site := CallSite(oid, (), oids.TRIGGER, (), key[1], key[2]))
         return self.call(site, (data, old, new))
+
+    def fire_event_trigger(self, function: int, event: DdlEvent) -> None:
+        """Run the function with this OID as an event trigger, inside the current statement."""
+        outer, self.ddl_event = self.ddl_event, event
+        try:
+            self.call(CallSite(function, (), oids.VOID), (event.name, event.tag))
+        finally:
+            self.ddl_event = outer
 
     def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Generator[Any, None, None]:
         self._stay_in_node()
@@ -415,7 +426,7 @@ class SessionRoutines:
     def cursor_step(self, attempt: Callable[[], Value]) -> Value:
         self._is_fetching = False
         try:
-            result: Value = self.tasks.run_here(self._runner.execute(partial(_as_steps, attempt)))
+            result: Value = self.tasks.run_here(self._runner.execute(partial(as_steps, attempt)))
         finally:
             self._is_fetching = True
         return result
@@ -514,7 +525,7 @@ class SessionRoutines:
             finally:
                 self._is_top = self._may_commit = False
 
-        result: Value = yield from self._runner.execute(partial(_as_steps, attempt), is_compound=True)
+        result: Value = yield from self._runner.execute(partial(as_steps, attempt), is_compound=True)
         self._client.portals.savepoint_released(len(block.savepoints))
         return result
 
@@ -580,7 +591,7 @@ class SessionRoutines:
             return attempt()
         self._is_top = False
         try:
-            result: Value = self.tasks.run_here(self._runner.execute(partial(_as_steps, attempt)))
+            result: Value = self.tasks.run_here(self._runner.execute(partial(as_steps, attempt)))
         finally:
             self._is_top = True
         return result
@@ -891,7 +902,8 @@ class _Rows:
             self._checked = len(self.rows)
 
 
-def _as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
+def as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
+    """Call `run` in a generator, for `Runner.execute`."""
     return run()
     yield TICK
 

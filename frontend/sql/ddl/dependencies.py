@@ -26,6 +26,7 @@ from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
+from frontend.evaluation.ddl_report import Address
 from frontend.sql.binder.definitions import attributes_of
 from frontend.sql.binder.references import known_references
 from frontend.sql.binder.types import Types
@@ -35,10 +36,12 @@ from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.attributes import dropped_column, refresh_column_fields, with_column
 from frontend.sql.ddl.table_parts import constraints, partition_keys
 from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.dependencies import PART_CLASSES
+from frontend.sql.system_catalog.identities import address_of
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.object_ddl import qualified_name
 from frontend.sql.system_catalog.publications import needed_columns
-from frontend.sql.system_catalog.relations import extension_class
+from frontend.sql.system_catalog.relations import ATTRDEF_OID, CLASS_OID, default_oid, extension_class
 from frontend.sql.system_catalog.triggers import all_triggers
 from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
@@ -207,7 +210,20 @@ class Removal:
             relation = self.catalog.objects.get(item.oid) if item.kind == "relation" else None
             if isinstance(relation, Table):
                 names.require_no_pending(self.environment, relation, "DROP TABLE")
+        if (report := self.environment.report) is not None:
+            named = set(self._targets)
+            for item in self._chosen:
+                report.removed.setdefault(self._address(item), item in named)
         self._execute()
+
+    def _address(self, item: DropTarget) -> Address:
+        """Return the address of a target. What a built-in extension provides has that of the extension."""
+        record = self.catalog.objects[item.oid]
+        if item.kind in ("column", "attribute"):
+            return CLASS_OID, record.relation if isinstance(record, CompositeType) else item.oid, item.part
+        if item.kind == "default":
+            return ATTRDEF_OID, default_oid(item.oid, item.part), 0
+        return (PART_CLASSES[item.kind], item.part, 0) if item.kind in PART_CLASSES else address_of(record)
 
     def _covered(self, item: DropTarget) -> bool:
         """Check whether `item` is part of a relation or type that is being dropped as a whole."""
@@ -315,6 +331,9 @@ class Removal:
         if item.kind in ("member", "function"):
             function = item.oid if item.kind == "member" else item.part
             yield from self._triggers(item, lambda _, trigger: trigger.function == function)
+            yield from [
+                DropTarget.of(each) for each in self.catalog.event_triggers.values() if each.function == function
+            ]
         elif item.kind == "column":
             yield from self._triggers(item, lambda oid, each: oid == item.oid and item.part in each.columns_used)
         if item.kind in ("member", "extension"):

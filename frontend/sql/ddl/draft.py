@@ -16,7 +16,7 @@ OF` need no special handling for DDL. The draft writes these keys, all under the
 - Index 4: type number → OID. Does the same for the numbers that type OIDs are built from
   (`storage/catalog/type_oids.py`).
 - Index 5: (database OID, kind, name) → OID. Like index 1, for the schemas, publications and extensions of databases
-  other than `postgres`.
+  other than `postgres`, and for all event triggers.
 - Index 6: (schema OID, kind, name, argument types) → OID. Like index 1, for routines and other `SchemaMember`s.
 
 An object that is only depended on (a schema, a referenced table) is locked FOR KEY SHARE. A concurrent DROP then
@@ -85,7 +85,9 @@ from storage.catalog.objects import (
     CatalogObject,
     CompositeType,
     Database,
+    DatabaseMember,
     EnumType,
+    EventTrigger,
     Extension,
     Index,
     InstalledType,
@@ -144,9 +146,12 @@ _IDENTIFIER_PREFIX = keys.prefix(CATALOG_STORAGE_ID, IDENTIFIER_INDEX)
 _TYPE_PREFIX = keys.prefix(CATALOG_STORAGE_ID, TYPE_INDEX)
 _DATABASE_NAME_PREFIX = keys.prefix(CATALOG_STORAGE_ID, DATABASE_NAME_INDEX)
 _MEMBER_NAME_PREFIX = keys.prefix(CATALOG_STORAGE_ID, MEMBER_NAME_INDEX)
-_IN_DATABASES = Schema | Publication | Extension
-"""The record types that store the OID of their database."""
-_KINDS_IN_DATABASES: dict[type[CatalogObject], bytes] = {Schema: b"s", Publication: b"p", Extension: b"e"}
+_KINDS_IN_DATABASES: dict[type[CatalogObject], bytes] = {
+    Schema: b"s",
+    Publication: b"p",
+    Extension: b"e",
+    EventTrigger: b"t",
+}
 
 
 def object_key(oid: int) -> bytes:
@@ -159,7 +164,7 @@ def name_key(item: CatalogObject) -> bytes:
     name = item.name.encode() + b"\x00"
     if isinstance(item, SchemaMember):
         return member_name_key(type(item), item.schema, item.name, item.signature or ())
-    if isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
+    if isinstance(item, EventTrigger) or (isinstance(item, DatabaseMember) and item.database != DATABASE_OID):
         return _DATABASE_NAME_PREFIX + _U32.pack(item.database) + _KINDS_IN_DATABASES[type(item)] + name
     return plain_name_key(_namespace_of(item), item.name)
 
@@ -210,6 +215,7 @@ def _namespace_of(item: CatalogObject) -> int:
         return TYPE_NAMES + item.schema
     if isinstance(item, Extension):
         return EXTENSION_NAMES
+    assert not isinstance(item, EventTrigger)
     return ROLE_NAMES if isinstance(item, Role) else item.schema
 
 
@@ -555,7 +561,7 @@ class CatalogDraft:
                 _require_few_fields(item)
             if old == item:
                 continue
-            assert not isinstance(item, _IN_DATABASES) or item.database == before.database_oid
+            assert not isinstance(item, DatabaseMember) or item.database == before.database_oid
             if isinstance(item, Index) and item.index_id > INDEX_ID_MAX:
                 message = f"indexes cannot be created or rebuilt more than {INDEX_ID_MAX} times on one table"
                 raise SqlError("54000", message, hint="Run REINDEX TABLE, which resets the count.")
@@ -583,7 +589,7 @@ class CatalogDraft:
             # Only DROP conflicts with the transactions that rely on a database or a role.
             changed_kind = UPDATE if isinstance(item, Database | Role) else KEY_UPDATE
             transaction.put(object_key(oid), self._encoded(item), INSERT if old is None else changed_kind)
-            if old is None and isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
+            if old is None and isinstance(item, DatabaseMember) and item.database != DATABASE_OID:
                 self.rely_on(item.database)
             for name in new_names.keys() - old_names.keys():
                 transaction.put(name, _U32.pack(new_names[name]), UNIQUE_PUT)

@@ -17,6 +17,7 @@ from frontend.sql.executor.state import ExecutionState
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
+    from frontend.evaluation.ddl_report import DdlReport
     from frontend.sql.ddl.draft import CatalogDraft
     from frontend.sql.parser import ast
     from frontend.sql.plan import logical
@@ -107,6 +108,10 @@ class DdlEnvironment(Protocol):
     @property
     def copier(self) -> Copier | None:
         """Return None unless a rewrite job runs the statement."""
+
+    @property
+    def report(self) -> DdlReport | None:
+        """Return the report for the statement's event triggers, or None if no trigger can ask for it."""
 
     @property
     def context(self) -> Context:

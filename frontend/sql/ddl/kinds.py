@@ -33,7 +33,7 @@ Item = TypeVar("Item", bound=CatalogObject)
 Movable = TypeVar("Movable", bound=Member | UserType)
 
 _NEVER_EXISTING = (
-    "foreign table", "subscription", "foreign data wrapper", "server", "event trigger", "language", "access method",
+    "foreign table", "subscription", "foreign data wrapper", "server", "language", "access method",
 )  # fmt: skip
 """Kinds that PostgreSQL has and Boreal cannot create, whose objects DROP reports as missing."""
 

@@ -112,6 +112,7 @@ _STATEMENT_NAMES = {
     "CREATE FOREIGN TABLE": "CreateForeignTable", "CREATE SUBSCRIPTION": "CreateSubscription",
     "CreateAggregate": "Define", "CreateTextSearch": "Define",
     "CreateCollation": "Define", "RefreshCollation": "AlterCollation",
+    "CreateEventTrigger": "CreateEventTrig", "AlterEventTrigger": "AlterEventTrig",
 }  # fmt: skip
 """DSQL names a statement after PostgreSQL's parse node. These are the names that differ from Boreal's."""
 

@@ -42,7 +42,7 @@ def validate(context: Context, routine: Routine) -> None:
 
 def compile_routine(context: Context, routine: Routine, site: CallSite, validity: Validity) -> Body:
     """Compile a routine for a call. The arguments of a trigger function are (`TriggerData`, OLD, NEW)."""
-    if routine.type == oids.TRIGGER and not site.relation:
+    if (routine.type == oids.TRIGGER and not site.relation) or site.result_type == oids.EVENT_TRIGGER:
         where = f'compilation of PL/pgSQL function "{routine.name}" near line 1'
         raise SqlError("0A000", "trigger functions can only be called as triggers", context=where)
     types = call_types(context, routine, site)

@@ -59,6 +59,9 @@ TRIGGER_VARIABLES = {
 }  # fmt: skip
 """The variables of a trigger function, which are its arguments in this order, and their types."""
 
+_EVENT_VARIABLES = {"tg_event": oids.TEXT, "tg_tag": oids.TEXT}
+_SPECIAL_VARIABLES = {oids.TRIGGER: TRIGGER_VARIABLES, oids.EVENT_TRIGGER: _EVENT_VARIABLES}
+
 _WRITES = (ast.Insert, ast.Update, ast.Delete, ast.Merge)
 _USES_SEQUENCE = re.compile(r"\b(?:next|curr|set)val\s*\(", re.IGNORECASE)
 _APPENDS = ("array_append", "array_cat")
@@ -69,7 +72,7 @@ _WRONG_QUERY = "structure of query does not match function result type"
 
 def parsed_body(routine: Routine) -> tree.Body:
     """Parse the body of a routine."""
-    special = tuple(TRIGGER_VARIABLES) if routine.type == oids.TRIGGER else ()
+    special = tuple(_SPECIAL_VARIABLES.get(routine.type, ()))
     if routine.type in POLYMORPHIC and not routine.outputs:
         special = ("$0",)
     names = tuple([parameter.name for parameter in routine.parameters])
@@ -81,7 +84,7 @@ def _result(routine: Routine) -> Literal["value", "outputs", "void", "procedure"
         return "procedure"
     if routine.outputs:
         return "outputs"
-    return "void" if routine.type == oids.VOID else "value"
+    return "void" if routine.type in (oids.VOID, oids.EVENT_TRIGGER) else "value"
 
 
 def validate(context: Context, routine: Routine, types: CallTypes) -> None:
@@ -116,6 +119,7 @@ def _variable_columns(
 ) -> list[logical.Column]:
     """Return the name and type of each variable. `row_type` is that of NEW and OLD."""
     declared = {**TRIGGER_VARIABLES, "new": row_type, "old": row_type, "found": oids.BOOL, "$0": types.result}
+    declared |= _EVENT_VARIABLES
     columns: list[logical.Column] = []
     for variable in body.variables:
         if variable.number < len(types.parameters):
@@ -243,8 +247,8 @@ class _Compiler:
         inputs = [
             each for each, parameter in zip(variables, routine.parameters, strict=False) if parameter.mode in "ibv"
         ]
-        if routine.type == oids.TRIGGER:
-            inputs = variables[: len(TRIGGER_VARIABLES)]
+        if routine.type in _SPECIAL_VARIABLES:
+            inputs = variables[: len(_SPECIAL_VARIABLES[routine.type])]
         self.line(" = ".join([*[f"v{each.number}" for each in variables if each not in inputs], "None"]))
         self.line(f"{self.values(inputs)} = arguments")
         self.line(f"{self.found} = has_returned = False; count = jump = 0")
@@ -257,7 +261,7 @@ class _Compiler:
             self.line("output = session.new_rows()")
         self.statement(self.body.block)
         self.at(self.title)
-        if routine.returns_set or routine.outputs or routine.type == oids.VOID:
+        if routine.returns_set or routine.outputs or routine.type in (oids.VOID, oids.EVENT_TRIGGER):
             self.return_statement(tree.Return(None))
         else:
             what = "trigger procedure" if routine.type == oids.TRIGGER else "function"

@@ -41,6 +41,7 @@ from storage.catalog.objects import (
     CompositeType,
     Database,
     Domain,
+    EventTrigger,
     Extension,
     Index,
     MaterializedView,
@@ -97,8 +98,11 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                 for check in item.constraints:
                     yield (CONSTRAINT_OID, check.oid, 0, TYPE_OID, item.oid, 0, "a")
         if isinstance(item, Table | View):
+            yield (TYPE_OID, item.array_type, 0, TYPE_OID, item.type, 0, "i")
             yield from _triggers(item)
         match item:
+            case EventTrigger():
+                yield (class_of(item), item.oid, 0, PROC_OID, item.function, 0, "n")
             case View() | MaterializedView():
                 yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
                 yield from _types_of_columns(item)
@@ -138,7 +142,7 @@ def _definitions(catalog: Catalog, item: CatalogObject) -> Iterator[Row]:
         elif part in ("default", "column"):
             user = ATTRDEF_OID, default_oid(item.oid, number)
         else:
-            user = (_PARTS[part], number) if number else (class_of(item), item.oid)
+            user = (PART_CLASSES[part], number) if number else (class_of(item), item.oid)
         references = known_references(catalog, registry, plain_context(catalog), item, definition)
         for oid in sorted(used_oids(references).difference(getattr(item, "depends_on", ()))):
             if (used := catalog.objects.get(oid)) is not None and not isinstance(used, Role | Extension):
@@ -147,7 +151,7 @@ def _definitions(catalog: Catalog, item: CatalogObject) -> Iterator[Row]:
                 yield (*user, 0, TYPE_OID, oid, 0, "n")
 
 
-_PARTS = {
+PART_CLASSES = {
     "constraint": CONSTRAINT_OID,
     "policy": POLICY_OID,
     "trigger": TRIGGER_OID,
@@ -201,7 +205,7 @@ def _table(table: Table) -> Iterator[Row]:
         if column.default is None or column.dropped:
             continue
         oid = default_oid(table.oid, column.number)
-        yield (ATTRDEF_OID, oid, 0, CLASS_OID, table.oid, column.number, "a")
+        yield (ATTRDEF_OID, oid, 0, CLASS_OID, table.oid, column.number, "i" if column.generated else "a")
     for constraint in table.constraints:
         if constraint.parent and constraint.kind != "c":
             yield (CONSTRAINT_OID, constraint.oid, 0, CONSTRAINT_OID, constraint.parent, 0, "P")

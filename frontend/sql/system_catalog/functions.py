@@ -62,6 +62,7 @@ from storage.catalog.objects import (
     Constraint,
     Database,
     Domain,
+    EventTrigger,
     Extension,
     Index,
     MaterializedView,
@@ -526,7 +527,7 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
         system = object_names.relation_to_text(oid, context) if class_oid == CLASS_OID else None
         kind = "composite type" if object_names.composite_of(oid, context) is not None else "table"
         return None if system is None else f"{kind} {system}"
-    if isinstance(item, Role | Database | Publication | Extension):
+    if isinstance(item, Role | Database | Publication | Extension | EventTrigger):
         return f"{item.kind_name} {item.name}"
     if isinstance(item, SchemaMember):
         return f"{item.kind_name} {member_name(context.catalog, item, context.search_path)}"

@@ -177,7 +177,7 @@ class TestSession:
         return False
 
     locks_changes = True
-    copier = None
+    copier = report = None
 
     def lock_tables(self, relations: object, mode: int) -> None:
         """Take no locks, because this node has no lock table."""

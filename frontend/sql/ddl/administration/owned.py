@@ -18,6 +18,7 @@ from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import default_privileges, role_grants
 from frontend.sql.ddl.grants.privileges import best_grantor
 from frontend.sql.ddl.kinds import change_member_owner
+from frontend.sql.ddl.routines.event_triggers import change_event_trigger_owner
 from frontend.sql.parser import ast
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
@@ -25,6 +26,7 @@ from storage.catalog.objects import (
     TRAITS,
     CatalogObject,
     Database,
+    EventTrigger,
     Index,
     Member,
     Policy,
@@ -53,6 +55,8 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
             change_publication_owner(environment, item, new.oid)
         elif isinstance(item, Database):
             change_database_owner(environment, item, new.oid)
+        elif isinstance(item, EventTrigger):
+            change_event_trigger_owner(environment, item, new.oid)
         elif isinstance(item, Member):
             change_member_owner(environment, item, node.new_role)
         else:

@@ -30,9 +30,9 @@ from storage.catalog.objects import (
     FIRST_USER_OID,
     CatalogObject,
     Database,
+    DatabaseMember,
     Extension,
     InstalledType,
-    Publication,
     Role,
     Schema,
     Sequence,
@@ -103,7 +103,7 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
         copy = values.record(item)
         if isinstance(copy, Table):
             copy = msgspec.structs.replace(copy, storage=draft.new_storage_id(copy.oid))
-        elif isinstance(copy, Schema | Publication | Extension):
+        elif isinstance(copy, DatabaseMember):
             copy = msgspec.structs.replace(copy, database=made.oid)
         copies.append(copy)
     shared: dict[int, CatalogObject] = {

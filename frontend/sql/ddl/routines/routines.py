@@ -248,10 +248,10 @@ def require_inferable(types: Types, result: int, inputs: Sequence[int], what: st
 
 def _check_types(types: Types, routine: Routine) -> None:
     language = "SQL" if routine.language == "sql" else "PL/pgSQL"
-    results = (oids.RECORD, oids.VOID) if language == "SQL" else (oids.RECORD, oids.VOID, oids.TRIGGER)
+    results = (
+        (oids.RECORD, oids.VOID) if language == "SQL" else (oids.RECORD, oids.VOID, oids.TRIGGER, oids.EVENT_TRIGGER)
+    )
     code = "42P13" if language == "SQL" else "0A000"
-    if routine.type == oids.EVENT_TRIGGER:
-        raise unsupported("an event trigger function")
     if types.fact(routine.type).kind == "p" and routine.type not in (*results, *POLYMORPHIC):
         raise SqlError(code, f"{language} functions cannot return type {types.name(routine.type)}")
     others = [each.type for each in routine.parameters if each.type not in (routine.type, oids.RECORD, *POLYMORPHIC)]
@@ -264,6 +264,10 @@ def _check_types(types: Types, routine: Routine) -> None:
     if routine.type == oids.TRIGGER and routine.parameters:
         hint = "The arguments of the trigger can be accessed through TG_NARGS and TG_ARGV instead."
         raise invalid("trigger functions cannot have declared arguments", hint=hint)
+    if routine.type == oids.EVENT_TRIGGER and routine.parameters:
+        error = invalid("event trigger functions cannot have declared arguments")
+        error.context = f'compilation of PL/pgSQL function "{routine.name}" near line 1'
+        raise error
 
 
 def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -> Routine:
@@ -283,6 +287,8 @@ def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -
         _check_replacement(environment, old, routine)
         routine = replace(routine, oid=old.oid, owner=old.owner, acl=old.acl, comment=old.comment, version=old.version)
     draft.put(routine)
+    if environment.report is not None:
+        environment.report.routine = routine.oid
     draft.rely_on(routine.schema, *[oid for _, oid in routine.support])
     return routine
 

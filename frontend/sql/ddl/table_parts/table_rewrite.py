@@ -465,6 +465,14 @@ def checks_with_routines(environment: DdlEnvironment, table: Table) -> list[Cons
     return [each for each in checks if may_call_routine(environment.draft.catalog, each.expression)]
 
 
+def announce(environment: DdlEnvironment, table: Table, reason: int) -> None:
+    """Report to event triggers that PostgreSQL would now rewrite the table. Raise any error of a trigger."""
+    if (report := environment.report) is not None and table.partition_key is None:
+        report.rewrites[table.oid] = report.rewrites.get(table.oid, 0) | reason
+        if report.fire_rewrites is not None:
+            report.fire_rewrites()
+
+
 def rewrite_rows(
     environment: DdlEnvironment,
     before: Table,

@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.ddl_report import COMPUTED_DEFAULT, CONVERTED_COLUMN
+from frontend.sql.binder.coercion import cast_path
+from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import Row
 from frontend.sql.ddl import names
@@ -35,13 +38,26 @@ from frontend.sql.ddl.table_parts.columns import (
 from frontend.sql.ddl.table_parts.indexes import rebound_index
 from frontend.sql.ddl.table_parts.sequences import altered
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast.base import same
 from frontend.sql.planner.statistics import forget_columns
+from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE
 from frontend.transaction.transaction import make_readable
 from frontend.types import oids
 from frontend.types.representations import checked_value
-from storage.catalog.objects import AnyView, CatalogObject, Column, Constraint, Index, Routine, Sequence, Table, View
+from storage.catalog.objects import (
+    AnyView,
+    CatalogObject,
+    Column,
+    Constraint,
+    Domain,
+    Index,
+    Routine,
+    Sequence,
+    Table,
+    View,
+)
 from storage.catalog.partitions import sole_copies, subtree
 from storage.catalog.type_oids import is_user_type
 
@@ -110,6 +126,8 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
         volatility = expressions.volatility_of_text(environment, default, column)
         compute = expressions.row_function(environment, [default], after, [column])
         if volatility != "v":
+            if _has_constraints(environment, column.type):
+                table_rewrite.announce(environment, before, COMPUTED_DEFAULT)
             yield from _stay_readable(environment)
             try:
                 value = compute([None] * len(after.columns))[0]
@@ -139,6 +157,7 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
         return row
 
     draft.put(after)
+    table_rewrite.announce(environment, after, COMPUTED_DEFAULT)
     visible = draft.catalog
     after = table_rewrite.in_new_storage(environment, after)
     draft.put(after)
@@ -339,6 +358,8 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         is_rewritten = is_rewritten or action.expression is not None or not _same_storage(column, changed)
         changes.append((column, changed))
         texts.append(bound.text)
+    if environment.report and not all(_keeps_values(environment, a, *c) for a, c in zip(actions, changes, strict=True)):
+        table_rewrite.announce(environment, source, CONVERTED_COLUMN)
     after, retyped = source, {column.number for column, _ in changes}
     for column, changed in changes:
         # If the table is not rewritten, rows that predate the column must still read as its `missing` value.
@@ -470,6 +491,41 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
             if entry.table == oid and column.number in needed_columns(draft.catalog, entry):
                 described = f"{describe_relation(environment, table)} in publication {publication.name}"
                 raise refusal("by a publication WHERE clause", f"publication of {described}")
+
+
+def _has_constraints(environment: DdlEnvironment, oid: int) -> bool:
+    """Check whether a type is a domain that restricts its values."""
+    domain = environment.draft.catalog.objects.get(oid)
+    return isinstance(domain, Domain) and bool(
+        domain.not_null or domain.constraints or _has_constraints(environment, domain.type)
+    )
+
+
+def _keeps_values(environment: DdlEnvironment, action: Action, before: Column, after: Column) -> bool:
+    """Check whether PostgreSQL changes a column's type without a rewrite. Boreal's encoding may still need one."""
+    context, using = environment.context, action.expression
+    if isinstance(using, ast.Cast) and same(using.type, action.type):
+        using = using.operand
+    if using is not None and not (isinstance(using, ast.ColumnReference) and using.names[-1] == before.name):
+        return False
+    if (before.type, before.typmod) == (after.type, after.typmod):
+        return True
+    if _has_constraints(environment, after.type):
+        return False
+    binding = StatementBinding(environment.draft.catalog, context.search_path, registry, context)
+    source, (target, typmod) = binding.types.base(before.type)[0], binding.types.base(after.type)
+    old, new = before.typmod, max(typmod, after.typmod)
+    if source != target:
+        if {source, target} == {oids.TIMESTAMP, oids.TIMESTAMPTZ}:
+            return new in (-1, 6) and context.time_zone.removeprefix("Etc/") in ("UTC", "GMT", "<+00>-00")
+        path = cast_path(binding, source, target, "a")
+        return new == -1 and path is not None and path.method == "binary"
+    if new in (-1, old):
+        return True
+    if target in (oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ):
+        return new == 6 or -1 < old < new
+    has_same_scale = target == oids.NUMERIC and (new - old) % (1 << 16) == 0
+    return -1 < old < new and (has_same_scale or target in (oids.VARCHAR, oids.VARBIT))
 
 
 def _same_storage(before: Column, after: Column) -> bool:

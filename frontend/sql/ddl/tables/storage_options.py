@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.errors import SqlError
+from frontend.evaluation.ddl_report import CHANGED_PERSISTENCE
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import COLUMN_OPTIONS, checked_options
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.stored.attributes import with_column
+from frontend.sql.ddl.table_parts import table_rewrite
 from frontend.sql.ddl.table_parts.columns import stored_as
 from storage.catalog.objects import Index, Sequence, Table, is_temporary
 
@@ -129,6 +131,7 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
     owned = catalog.owned_sequences(oid)
     sequences = [msgspec.structs.replace(item, unlogged=unlogged) for item in owned]
     environment.draft.put(msgspec.structs.replace(table, unlogged=unlogged), *sequences)
+    table_rewrite.announce(environment, table, CHANGED_PERSISTENCE)
 
 
 def _check_identifies(table: Table, index: Index) -> None:

@@ -23,7 +23,6 @@ UNSUPPORTED_KINDS = (
     ("cast",),
     ("conversion",),
     ("default", "conversion"),
-    ("event", "trigger"),
     ("foreign", "data", "wrapper"),
     ("foreign", "table"),
     ("large", "object"),

@@ -1,0 +1,257 @@
+"""Derives the report for event triggers from a finished statement, and from the catalogs before and after it.
+
+The executors therefore need not know about event triggers. PostgreSQL splits some statements into several commands,
+such as CREATE TABLE with a serial column, and `_commands` lists the same ones.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import cache, partial
+
+from frontend.errors import SqlError
+from frontend.evaluation.context import plain_context
+from frontend.evaluation.ddl_report import Address, Command, DdlReport
+from frontend.sql.binder.types import Types
+from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.routine_names import find_function
+from frontend.sql.ddl.command_tags import event_tag
+from frontend.sql.ddl.environment import DdlEnvironment
+from frontend.sql.ddl.kinds import KINDS, RecordKind
+from frontend.sql.parser import ast
+from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.identities import Identity, address_of, identities
+from frontend.sql.system_catalog.object_names import find_relation_oid
+from frontend.sql.system_catalog.registry import Row
+from frontend.sql.system_catalog.relations import ATTRDEF_OID, CLASS_OID, PROC_OID, REWRITE_OID
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import (
+    CatalogObject,
+    CompositeType,
+    EnumType,
+    EventTrigger,
+    Index,
+    Sequence,
+    Table,
+    View,
+)
+from storage.catalog.type_oids import element_of
+
+_PARTS = ("column", "constraint", "domain constraint", "policy", "trigger")
+
+
+def add_statement(environment: DdlEnvironment, node: ast.Statement, before: Catalog, touched: list[int]) -> None:
+    """Add a statement that has changed the objects with the OIDs `touched` to the environment's report."""
+    report, after = environment.report, environment.draft.catalog
+    assert report is not None
+    old, new = _entries(before, touched), _entries(after, touched)
+    added = [address for address in new if address not in old]
+    commands = [*_commands(environment, report, node, before, touched, added)]
+    is_first = isinstance(node, ast.CreateSchema)  # Its elements have finished before it.
+    report.commands = commands + report.commands if is_first else report.commands + commands
+    gone = {
+        address: each
+        for address, each in old.items()
+        if address not in new and (not address[2] or (CLASS_OID, address[1], 0) in new)
+    }
+    if isinstance(node, ast.AlterTable):  # What DROP IDENTITY and DETACH PARTITION remove is not reported.
+        parts = {address for address, is_named in report.removed.items() if not is_named}
+        gone = {
+            place: each for place, each in gone.items() if each.kind not in ("sequence", "trigger") or place in parts
+        }
+    if gone and not isinstance(node, ast.AlterExtension):  # The statements of a script have their own reports.
+        report.dropped = cache(partial(_dropped, before, gone, report.removed))
+
+
+def _entries(catalog: Catalog, oids: list[int]) -> dict[Address, Identity]:
+    items = [item for item in map(catalog.objects.get, oids) if item and not isinstance(item, EventTrigger)]
+    return dict([entry for item in items for entry in identities(catalog, item)])
+
+
+# ── commands ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _commands(
+    environment: DdlEnvironment,
+    report: DdlReport,
+    node: ast.Statement,
+    before: Catalog,
+    touched: list[int],
+    added: list[Address],
+) -> Iterator[Command]:
+    tag, catalog = event_tag(node), environment.draft.catalog
+    changed = [*filter(None, map(catalog.objects.get, touched))]
+    targets: list[Address | str | None]
+    match node:
+        case ast.Drop() | ast.DropOwned():
+            return
+        case ast.Grant():
+            targets = [node.object_kind.upper()]
+        case ast.AlterDefaultPrivileges():
+            targets = [f"{node.action.object_kind.upper().removesuffix('S').replace('ROUTINE', 'FUNCTION')}S"]
+        case ast.CreateRoutine() | ast.CreateAggregate():
+            targets = [(PROC_OID, report.routine, 0)]
+        case ast.CreateTrigger() | ast.CreatePolicy() | ast.AlterPolicy():
+            relation = names.require_relation(environment, node.relation)
+            targets = [_part(catalog, relation, tag.split()[1].lower(), node.name)]
+        case ast.CreateView() if not any(each[2] == 0 for each in added):  # PostgreSQL also alters a replaced view.
+            targets = [address_of(names.require_relation(environment, node.relation))] * 2
+        case ast.CreateExtension():
+            targets = [address_of(catalog.extensions[node.name])] if added else []
+        case ast.AlterPublication() if node.action != "options":
+            targets = [*added]
+        case _ if tag.startswith(("CREATE", "SELECT")):
+            made = [each for each in changed if each.oid not in before.objects and each is not catalog.temporary_schema]
+            targets = [
+                *map(address_of, [each for each in made if tag != "CREATE TABLE" or isinstance(each, Table)][:1])
+            ]
+        case _:
+            with environment.draft.showing(before):
+                targets = [_named(environment, node, tag)]
+    commands = [Command(tag, target) for target in targets if target]
+    if commands and isinstance(node, ast.CreateTable | ast.AlterTable):
+        yield from _with_implied(node, commands[0], before, changed)
+    else:
+        yield from commands
+
+
+def _with_implied(
+    node: ast.CreateTable | ast.AlterTable, command: Command, before: Catalog, changed: list[CatalogObject]
+) -> Iterator[Command]:
+    """Yield a command on a table among those for the sequences, indexes and foreign keys that come with it."""
+    made = [each for each in changed if each.oid not in before.objects]
+    sequences = [address_of(each) for each in made if isinstance(each, Sequence)]
+    yield from [Command("CREATE SEQUENCE", each) for each in sequences]
+    actions = {each.kind for each in node.actions} if isinstance(node, ast.AlterTable) else set()
+    if actions & {"alter column type", "set identity", "add identity"}:
+        sequences = sequences if "add column" in actions else []
+        altered = [each for each in changed if isinstance(each, Sequence) and address_of(each) not in sequences]
+        yield from [Command("ALTER SEQUENCE", address_of(each)) for each in altered]
+    yield command
+    if isinstance(node, ast.CreateTable):
+        table = next(each for each in made if isinstance(each, Table))
+        own = {each.kind for each in table.constraints if not each.parent}
+        copied = {part for each in node.elements if isinstance(each, ast.TableLike) for part in each.including}
+        has_defaults = any(each.default and not each.identity for each in table.columns)
+        if ("defaults" in copied and has_defaults) or ("constraints" in copied and "c" in own):
+            yield command._replace(tag="ALTER TABLE")
+        indexes = [each for each in made if isinstance(each, Index) and not each.parent]
+        yield from [Command("CREATE INDEX", address_of(each)) for each in indexes]
+        if "f" in own:
+            yield command._replace(tag="ALTER TABLE")
+    yield from [Command("ALTER SEQUENCE", each) for each in sequences]
+
+
+def _named(environment: DdlEnvironment, node: ast.Statement, tag: str) -> Address | None:
+    """Return what an ALTER, COMMENT or similar statement names, or None if IF EXISTS has skipped it."""
+    catalog = environment.draft.catalog
+    kind: str = getattr(node, "kind", "") or tag.removeprefix("ALTER ").lower()
+    parts: list[str] = getattr(node, "names", None) or [getattr(node, "name", "")]
+    if (name := getattr(node, "relation", None)) is not None:
+        if (relation := names.find_relation(environment, name)) and isinstance(node, ast.Rename) and kind in _PARTS:
+            return _part(catalog, relation, kind, node.object or "")
+        return None if relation is None else address_of(relation)
+    match node:
+        case ast.AlterRoutine():
+            return PROC_OID, find_function(environment, kind, node.signature).oid, 0
+        case ast.Comment() if node.function is not None and node.function.names:
+            return PROC_OID, find_function(environment, kind, node.function).oid, 0
+        case ast.Comment() if kind in _PARTS:
+            return _part(catalog, _holder(environment, parts[:-1], kind), kind, parts[-1])
+        case ast.AlterDomain(action="rename constraint"):
+            kind = "domain constraint"
+            return _part(catalog, _holder(environment, parts, kind), kind, node.constraint_name)
+        case ast.AlterComposite(actions=[ast.AttributeAction(kind="rename") as action]):
+            return _part(catalog, _holder(environment, parts, "column"), "column", action.name)
+        case ast.AlterComposite():
+            return CLASS_OID, find_relation_oid(parts, environment.context) or 0, 0
+    implementation = KINDS.get(kind)
+    if not isinstance(implementation, RecordKind):
+        return None
+    try:
+        return address_of(implementation.find(environment, parts))
+    except SqlError as error:
+        if error.sqlstate not in ("42704", "3F000", "0A000"):
+            raise
+        return None  # The statement has succeeded, so it has skipped a missing or built-in object.
+
+
+def _holder(environment: DdlEnvironment, parts: list[str], kind: str) -> CatalogObject:
+    """Return the relation or type with this name, which has a part of this kind."""
+    catalog = environment.draft.catalog
+    found = catalog.user_type(Types(catalog).lookup(parts, environment.context.search_path) or 0)
+    if found and (kind == "domain constraint" or (kind == "column" and isinstance(found, CompositeType))):
+        return found
+    return names.require_relation(environment, names.relation_name(parts))
+
+
+def _part(catalog: Catalog, item: CatalogObject, kind: str, name: str) -> Address | None:
+    for address, each in identities(catalog, item):
+        if each.kind.endswith(kind) and (each.arguments or each.names)[-1] == name:
+            return address
+    return None
+
+
+# ── dropped objects ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _dropped(catalog: Catalog, gone: dict[Address, Identity], removed: dict[Address, bool]) -> list[Row]:
+    """Return the rows of pg_event_trigger_dropped_objects(), with each object before those that depend on it.
+
+    PostgreSQL's order and the column `normal` result from a depth-first walk of pg_depend, so this walks it too.
+    """
+    dependents: dict[Address, list[Address]] = defaultdict(list)
+    owners: dict[Address, Address] = {}
+    normal: set[Address] = set()
+    depend = registry.find("pg_catalog", "pg_depend")
+    assert depend is not None
+    for row in depend.rows(plain_context(catalog)):
+        user, used = (row[0], row[1], row[2]), (row[3], row[4], row[5] if (row[3], row[4], row[5]) in gone else 0)
+        if user in gone and used in gone:
+            dependents[used].append(user)
+            if row[6] in "ie":
+                owners[user] = used
+            elif row[6] == "n":
+                normal.add(user)
+    seen: set[Address] = set()
+    order: list[Address] = []
+
+    def visit(address: Address) -> None:
+        if (owner := owners.get(address)) and owner not in seen:
+            if address in normal:
+                normal.add(owner)
+            visit(owner)
+        if address not in seen:
+            seen.add(address)
+            for each in sorted(dependents[address], key=lambda each: -_age(catalog, owners.get(each, address), each)):
+                visit(each)
+            order.append(address)
+
+    original = {address for address, is_named in removed.items() if is_named and address not in owners}
+    for address in [*removed, *gone]:
+        if address in gone and address not in seen:
+            if address not in original:  # DROP has reached it by a way that pg_depend lacks, or it is a named part.
+                (normal if address in removed else original).add(address)
+            visit(address)
+    return [
+        (*each, each in original, each in normal, gone[each].schema == "pg_temp", *gone[each]) for each in order[::-1]
+    ]
+
+
+def _age(catalog: Catalog, used: Address, address: Address) -> float:
+    """Return a number that orders the dependents of `used` by age, as OIDs do in PostgreSQL. It is a guess."""
+    item, relation = catalog.objects.get(address[1]), catalog.objects.get(used[1])
+    if address[0] in (ATTRDEF_OID, REWRITE_OID) and isinstance(relation, Table | View):
+        return relation.array_type + address[1] / 2**32
+    if isinstance(relation, Table) and any(c.oid == address[1] and c.kind == "c" for c in relation.constraints):
+        return relation.array_type + 1 + address[1] / 2**32
+    if element_of(address[1]) == used[1]:
+        return 0
+    if isinstance(item, Sequence) and item.owned_by_table:
+        return item.owned_by_table - 1 + item.oid / 2**32
+    if isinstance(item, EnumType) and item.labels:
+        return item.labels[0].oid
+    if isinstance(item, CompositeType):
+        return item.relation
+    return address[1]
