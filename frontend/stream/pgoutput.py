@@ -62,10 +62,11 @@ class Encoded(NamedTuple):
     Attributes:
         relations: Every version of a table that has changes, with its published columns.
         last: By OID, the last version whose Relation message is embedded among the changes. That of a table's first
-            version precedes them.
+            version precedes them, unless `embeds_all` is set.
         begin: The Begin message. Empty for a part of a large transaction.
         whole: The changes, enclosed in Begin and Commit unless the transaction is large. Empty if nothing is published.
         roots: If the transaction has run DDL, the partitions with old rows, and the ancestors they are published as.
+        embeds_all: The transaction has DDL and messages. An event trigger's message must precede the new Relation.
     """
 
     relations: dict[StreamedRelation, tuple[int, ...]]
@@ -73,6 +74,7 @@ class Encoded(NamedTuple):
     begin: bytes
     whole: bytes
     roots: dict[StreamedRelation, StreamedRelation]
+    embeds_all: bool = False
 
 
 class _TableEncoding(NamedTuple):
@@ -184,7 +186,7 @@ class PgOutput:
         unsent = [relation for relation in encoded.relations if known.get(relation.oid) is not relation]
         if encoded.last:
             first = {relation.oid: relation for relation in reversed(encoded.relations)}
-            unsent = [relation for relation in unsent if first[relation.oid] is relation]
+            unsent = [relation for relation in unsent if first[relation.oid] is relation and not encoded.embeds_all]
             known.update(encoded.last)
         if not unsent:
             return encoded.whole
@@ -240,7 +242,7 @@ class PgOutput:
         placed = part.placed[::-1] if self._messages else []
         if self._messages and not part.is_logged:
             out += [_message(lsn, time, message) for lsn, message in enumerate(part.messages, part.lsn + 1)]
-        flags = 0
+        flags, embeds_all = 0, bool(placed) and part.catalogs_before is not None
         if part.changes:
             chosen = self._chosen(part)
             known = self._encodings
@@ -282,7 +284,8 @@ class PgOutput:
                         continue
                 if relation not in relations or last:
                     relations[relation] = encoding.columns
-                    if versions.setdefault(relation.oid, relation) is not relation:
+                    previous = last.get(relation.oid) if embeds_all else versions.setdefault(relation.oid, relation)
+                    if previous is not relation:
                         last[relation.oid] = versions[relation.oid] = relation
                         append(self._relation(part, relation, encoding.columns))
                 if data:
@@ -296,7 +299,7 @@ class PgOutput:
             return Encoded(relations, last, b"", b"", roots)
         if is_whole:
             append(self._commit(part))
-        return Encoded(relations, last, begin, b"".join(out), roots)
+        return Encoded(relations, last, begin, b"".join(out), roots, embeds_all)
 
     def _prepare_table(self, relation: StreamedRelation, chosen: Publications, part: Part) -> _TableEncoding:
         now = chosen.catalog.objects.get(relation.oid)

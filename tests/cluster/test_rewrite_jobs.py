@@ -114,6 +114,15 @@ SCRIPTS = {
         "create table heir () inherits (t); insert into heir (id) values (7000)",
         "*alter table t alter n type bigint using id, add r int default floor(random())",
     ),
+    "event triggers": (
+        TABLE,
+        "create function count_ddl() returns event_trigger language plpgsql as "
+        "$$ begin update t set n = n + 1 where id = 1; assert to_regclass('refused') is null; end $$",
+        "create event trigger counted on ddl_command_end execute function count_ddl()",
+        "*alter table t alter n type bigint",
+        "*create index refused on t (s)",
+        "*create index on t (s)",
+    ),
     "partitions": (
         f"{TABLE} partition by range (id); create table a partition of t for values from (0) to (700); "
         "create table b partition of t default",

@@ -67,7 +67,6 @@ REFUSED: dict[str, list[str]] = {
     "Range types over text with a collation other than `C`": [
         "CREATE TYPE x AS RANGE (subtype = text, collation = unicode)"
     ],
-    "Event triggers": ["CREATE EVENT TRIGGER x ON ddl_command_start EXECUTE FUNCTION f()"],
     "Functions in languages other than SQL and PL/pgSQL, and [a few features of routines](routines.md#not-supported)": [
         "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
         "CREATE FUNCTION f() RETURNS int LANGUAGE sql WINDOW AS 'SELECT 1'",

@@ -27,6 +27,7 @@ from frontend.sql.system_catalog.registry import Row
 from frontend.sql.system_catalog.relations import ATTRDEF_OID, CLASS_OID, PROC_OID, REWRITE_OID
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
+    TRAITS,
     CatalogObject,
     CompositeType,
     EnumType,
@@ -60,7 +61,7 @@ def add_statement(environment: DdlEnvironment, node: ast.Statement, before: Cata
         gone = {
             place: each for place, each in gone.items() if each.kind not in ("sequence", "trigger") or place in parts
         }
-    if gone and not isinstance(node, ast.AlterExtension):  # The statements of a script have their own reports.
+    if gone:
         report.dropped = cache(partial(_dropped, before, gone, report.removed))
 
 
@@ -84,8 +85,14 @@ def _commands(
     changed = [*filter(None, map(catalog.objects.get, touched))]
     targets: list[Address | str | None]
     match node:
-        case ast.Drop() | ast.DropOwned():
+        case ast.Drop():
             return
+        case ast.DropOwned():
+            revoked = [each for each in changed if each.acl != before.objects[each.oid].acl]
+            tag, targets = (
+                "REVOKE",
+                [TRAITS[type(each)].acl_kind.upper() for each in revoked if each is not catalog.database],
+            )
         case ast.Grant():
             targets = [node.object_kind.upper()]
         case ast.AlterDefaultPrivileges():
@@ -228,7 +235,7 @@ def _dropped(catalog: Catalog, gone: dict[Address, Identity], removed: dict[Addr
                 visit(each)
             order.append(address)
 
-    original = {address for address, is_named in removed.items() if is_named and address not in owners}
+    original = {address for address, is_named in removed.items() if is_named}
     for address in [*removed, *gone]:
         if address in gone and address not in seen:
             if address not in original:  # DROP has reached it by a way that pg_depend lacks, or it is a named part.
@@ -246,8 +253,8 @@ def _age(catalog: Catalog, used: Address, address: Address) -> float:
         return relation.array_type + address[1] / 2**32
     if isinstance(relation, Table) and any(c.oid == address[1] and c.kind == "c" for c in relation.constraints):
         return relation.array_type + 1 + address[1] / 2**32
-    if element_of(address[1]) == used[1]:
-        return 0
+    if element_of(address[1]) == used[1] and isinstance(relation, EnumType | CompositeType):
+        return _age(catalog, used, used) + 0.5
     if isinstance(item, Sequence) and item.owned_by_table:
         return item.owned_by_table - 1 + item.oid / 2**32
     if isinstance(item, EnumType) and item.labels:

@@ -91,6 +91,11 @@ CREATE VIEW grouped AS SELECT id, name FROM customer GROUP BY id;
 ALTER TABLE customer ENABLE ROW LEVEL SECURITY;
 CREATE POLICY glad ON customer USING (mood = 'glad');
 GRANT SELECT ON customer TO PUBLIC;
+CREATE FUNCTION audited_ddl() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+    IF current_setting('session_replication_role') = 'replica' THEN RAISE 'the import has fired %', TG_TAG; END IF;
+END$$;
+CREATE EVENT TRIGGER always ON ddl_command_start EXECUTE FUNCTION audited_ddl();
+ALTER EVENT TRIGGER always ENABLE ALWAYS;
 -- changes
 UPDATE customer SET mood = 'glad' WHERE id < 4;
 UPDATE customer SET name = name || '!' WHERE id = 1;
