@@ -92,6 +92,8 @@ class NodeSettings(msgspec.Struct, frozen=True):
         locale: Locale of the databases of a new cluster, like that of initdb: `C`, `C.UTF-8` or a name such as
             `de_DE.UTF-8`. Empty means `en_US.UTF-8`, or `C` with a dsql profile. The cluster's first DDL stores it, and
             from then on it has no effect. Use the same locale on every node.
+        extension_directory: Directory with the control files and scripts of extensions that consist only of SQL, for
+            CREATE EXTENSION. Their scripts can run as a superuser. Give every node that has clients the same files.
         commit_failure_share: For testing retry code. The share, from 0 to 1, of writing transactions that fail at
             COMMIT with 40001. It is the default of the parameter `boreal.commit_failure_share`.
         roles: Roles of the node. All three make a full node, and `storage` with `frontend` a non-voting follower.
@@ -123,6 +125,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
     zone: str = ""
     profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
     locale: str = ""
+    extension_directory: str = ""
     commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
     roles: tuple[Role, ...] = ("journal", "storage", "frontend")
     processes: Annotated[int, Meta(ge=1, le=64)] = 1

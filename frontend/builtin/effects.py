@@ -46,6 +46,8 @@ WITHOUT_EFFECTS = frozenset({
     # These bind a parameter's default in order to print it, and do not evaluate it.
     "pg_get_function_arg_default", "pg_get_function_arguments", "pg_get_function_identity_arguments",
     "pg_get_functiondef",
+    "pg_extension_config_dump",  # It works only within DDL.
+    "pg_extension_update_paths",  # It reads the operator's files.
     # Reading the state of the node. The functions named pg_stat_get_… belong here too.
     "pg_collation_actual_version", "pg_database_collation_actual_version", "pg_current_snapshot",
     "txid_current_snapshot",

@@ -73,6 +73,12 @@ class Routines(Protocol):
         If `types` is empty, any columns are accepted, and each row is a `Record` that carries their types.
         """
 
+    def run_script(self, text: str, extension: int, role: int | None) -> None:
+        """Run a script of the extension with this OID inside the current statement, as `role` if that is given."""
+
+    def mark_configuration(self, table: int, condition: str) -> None:
+        """Execute pg_extension_config_dump() for the running script."""
+
     def accumulator(self, site: CallSite) -> Accumulator:
         """Return the initial state of a user-defined aggregate."""
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -434,6 +435,9 @@ class SystemInformation(Protocol):
 
     def settings(self) -> Iterable[SettingRow]:
         """Return all settings that the current role may read, ordered by name."""
+
+    def extension_directory(self) -> Path | None:
+        """Return the directory with the control files and scripts of extensions, or None if the node has none."""
 
     def password_use(self, role: str) -> PasswordUse:
         """Return what logins would do with a password that SQL sets for a role."""

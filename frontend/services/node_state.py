@@ -68,6 +68,7 @@ class NodeOptions:
         temporary_directory: Directory for the spill files of statements. None: the system's default.
         usage_directory: Directory for the usage records. None: they are not saved.
         statistics_directory: The same for the results of automatic ANALYZE.
+        extension_directory: Directory with the files of extensions. None: only the built-in ones exist.
         facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
         analytics_bytes_max: Memory limit of the process that keeps tables as columns.
         vector_index_bytes_max: Memory limit of the vector indexes.
@@ -85,6 +86,7 @@ class NodeOptions:
     temporary_directory: Path | None = None
     usage_directory: Path | None = None
     statistics_directory: Path | None = None
+    extension_directory: Path | None = None
     facts: Mapping[str, str] = field(default_factory=dict)
     plan_bytes_max: int = PLAN_BYTES_MAX
     analytics_bytes_max: int = 0

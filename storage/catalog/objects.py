@@ -853,10 +853,25 @@ Its array type has no record: `type_forms.array_of` computes that OID.
 """
 
 
+class ExtensionMember(msgspec.Struct, frozen=True, array_like=True):
+    """An object that belongs to an extension. `acls` has its rows of pg_init_privs: (attribute number or 0, ACL)."""
+
+    oid: int
+    acls: tuple[tuple[int, tuple[AclEntry, ...]], ...] = ()
+
+
+class ConfigurationTable(msgspec.Struct, frozen=True, array_like=True):
+    """A table or sequence of an extension whose rows pg_dump includes. `condition` is a WHERE clause, or ""."""
+
+    oid: int
+    condition: str
+
+
 class Extension(Record, frozen=True, kw_only=True, tag="extension"):
     """An extension installed by CREATE EXTENSION.
 
-    Its objects are the same in every database (`frontend.builtin.extensions`) and are resolved in `schema`.
+    The objects of a built-in one are the same in every database (`frontend.builtin.extensions`) and are resolved in
+    `schema`. Those that scripts create have records of their own.
 
     Attributes:
         release: The version set by CREATE EXTENSION … VERSION or ALTER EXTENSION … UPDATE.
@@ -865,6 +880,8 @@ class Extension(Record, frozen=True, kw_only=True, tag="extension"):
         types: The types that it installed. Their OIDs are the same in every database, so they cannot have records of
             their own; `Catalog.replace` adds them to the catalog's objects. Extensions installed by earlier releases
             have separate type records, in one database only.
+        members: The objects with records of their own, and perhaps dropped ones (`frontend.sql.ddl.extension_members`).
+        relocatable, requires: From its control file, unless it is built in.
     """
 
     database: int = DATABASE_OID
@@ -873,6 +890,10 @@ class Extension(Record, frozen=True, kw_only=True, tag="extension"):
     release: str
     relations: tuple[int, ...] = ()
     types: tuple[InstalledType, ...] = ()
+    members: tuple[ExtensionMember, ...] = ()
+    configuration: tuple[ConfigurationTable, ...] = ()
+    relocatable: bool = False
+    requires: tuple[str, ...] = ()
 
 
 class EventTrigger(Record, frozen=True, kw_only=True, tag="event trigger"):

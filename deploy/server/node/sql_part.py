@@ -238,6 +238,7 @@ class SqlPart(ABC):
             usage_directory=directory / "usage" if node.is_member else None,  # a leased number's are in the journal
             is_disposable=config.access.disposable,
             statistics_directory=directory / "statistics",
+            extension_directory=Path(node.extension_directory) if node.extension_directory else None,
             facts={
                 **profile.facts,
                 "boreal.profile": node.profile,

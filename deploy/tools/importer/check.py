@@ -13,7 +13,7 @@ from enum import Enum
 
 import psycopg
 
-from deploy.tools.importer.rows import disable_triggers, read_sample, write_batch
+from deploy.tools.importer.rows import delete_rows, disable_triggers, read_sample, write_batch
 from deploy.tools.importer.schema import USER_SCHEMAS, Definition, Published, Table
 from deploy.tools.importer.sessions import (
     DUPLICATE_ERRORS,
@@ -172,6 +172,8 @@ def check(source: Session, target: Session, definitions: list[Definition], table
     if len({locale.lower().replace("-", "_").replace("utf_8", "utf8") for locale in locales}) > 1:
         text = "The databases have different locales, so text may sort differently."
         report.add(Severity.NOTE, text, "{} on the source, {} in Boreal".format(*locales))
+    of_extensions = column(source, "SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid = 'pg_class'::regclass")
+    existing = column(target, "SELECT format('%I.%I', schemaname, tablename) FROM pg_tables")
     with target.transaction(force_rollback=True):
         _try_roles(source, target, definitions, report)
         for definition in definitions:
@@ -181,7 +183,14 @@ def check(source: Session, target: Session, definitions: list[Definition], table
         for table in tables:
             if value(target, f"SELECT to_regclass({literal(table.name)})") is not None:
                 report.tables.append(table)
+                if table.oid in of_extensions and table.name in existing:  # The dump says IF NOT EXISTS.
+                    report.add(Severity.ERROR, _EXISTING, f"table {table.name}")
+                elif table.oid in of_extensions:
+                    delete_rows(target, table)  # The source's rows replace those of the script.
                 _try_rows(source, target, table, report)
+            elif table.oid in of_extensions:
+                text = "These tables belong to extensions that do not create them here. See ALTER EXTENSION ... DROP."
+                report.add(Severity.UNSUPPORTED, text, table.name)
         for definition in definitions:
             if definition.follows_rows:
                 _try_definition(target, definition, report)

@@ -33,8 +33,7 @@ SELECT c.oid, format('%I.%I', n.nspname, c.relname), c.relpersistence = 'p', c.r
        (SELECT bool_or(NOT i.indimmediate) FROM pg_index i
         WHERE i.indrelid = c.oid AND (i.indisunique OR i.indisexclusion))
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relkind = 'r' AND {USER_SCHEMAS} AND NOT EXISTS (
-    SELECT FROM pg_depend d WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
+WHERE c.relkind = 'r' AND {USER_SCHEMAS}
 ORDER BY 2
 """
 _COLUMNS = f"""
@@ -138,7 +137,7 @@ class Table(Struct, frozen=True):
 
 
 def read_tables(source: Session) -> list[Table]:
-    """Return the tables of the source's database by name, except those that belong to extensions."""
+    """Return the tables of the source's database by name, including those that belong to extensions."""
     columns: dict[int, dict[int, Column]] = defaultdict(dict)
     with_generated: set[int] = set()
     listed = source.execute(_TABLES).fetchall()

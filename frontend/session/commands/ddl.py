@@ -25,7 +25,7 @@ from frontend.session.state.table_locks import checks_below, checks_of, take_loc
 from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.domains import is_checking_domain
 from frontend.sql.compiler.foreign_keys import pending_checks
-from frontend.sql.ddl import invariants, lock_levels, reports
+from frontend.sql.ddl import extension_members, extension_scripts, invariants, lock_levels, reports
 from frontend.sql.ddl.administration import schemas
 from frontend.sql.ddl.draft import CatalogDraft, share_of
 from frontend.sql.ddl.environment import EXECUTORS, Batch, Copier, DdlEnvironment, QueryRun, Steps, executes
@@ -176,8 +176,14 @@ def _create_schema(environment: DdlEnvironment, node: ast.CreateSchema) -> Steps
 
 import_all("frontend.sql.ddl")
 
-_RUN_QUERIES = (ast.CreateMaterializedView, ast.RefreshMaterializedView, ast.Truncate)
-"""The statements whose functions and triggers may run DDL on other tables, as may those of CREATE TABLE AS."""
+_RUN_QUERIES = (
+    ast.CreateMaterializedView,
+    ast.RefreshMaterializedView,
+    ast.Truncate,
+    ast.CreateExtension,
+    ast.AlterExtension,
+)
+"""The statements whose functions, triggers or scripts may run DDL on other tables, as may those of CREATE TABLE AS."""
 
 _ON_PRIVILEGES = (
     ast.Grant, ast.GrantRole, ast.IamGrant, ast.AlterDefaultPrivileges, ast.CreateRole, ast.AlterRole,
@@ -233,6 +239,8 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
     named = lock_levels.lock_named(environment, statement)
     before, start, held_count = draft.catalog, len(draft.touched), len(draft.held)
     try:
+        if draft.extension:
+            extension_scripts.check_statement(environment, statement)
         tag = yield from run(environment, statement)
         for oid in draft.touched[start:]:  # CASCADE may have dropped a column of a primary key.
             if isinstance(table := before.objects.get(oid), Table) and table.primary_key is not None:
@@ -245,6 +253,8 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         if environment.locks_changes:
             changed = {*draft.touched[start:], *draft.held[held_count:]}
             lock_levels.lock_changed(environment, statement, before, changed, named)
+        if draft.extension:
+            extension_members.adopt(draft, before, touched, is_grant=isinstance(statement, ast.Grant))
         if environment.report is not None:
             reports.add_statement(environment, statement, before, touched)
     finally:

@@ -22,7 +22,7 @@ from __future__ import annotations
 import sys
 import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from functools import partial
 from itertools import islice
 from time import perf_counter, thread_time
@@ -45,6 +45,7 @@ from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
 from frontend.session.state.transaction_modes import MODES
 from frontend.sql.binder.recording import recorded
+from frontend.sql.ddl.extension_members import mark_configuration
 from frontend.sql.ddl.routines.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.cursor_locks import indexes_committed_since
@@ -204,6 +205,21 @@ class SessionRoutines:
         site = CallSite(0, (oids.TEXT,), oids.RECORD, tuple([(f"c{n}", oid, -1) for n, oid in enumerate(types)]))
         rows: Iterable[Sequence[Any]] = self._run(routine, self._compile(routine, site)[0], (text,))
         return rows
+
+    def run_script(self, text: str, extension: int, role: int | None) -> None:
+        from frontend.sql.routines.statements import run_script
+
+        routine = Routine(oid=0, name="script", schema=0, type=oids.VOID, language="sql")
+        draft = self._block.current_draft()
+        draft.extension = extension
+        try:
+            with nullcontext() if role is None else self.context.acting_as(role):
+                self._run(routine, run_script, (text, self.context.plan_scope))
+        finally:
+            draft.extension = self.context.known_scope = 0
+
+    def mark_configuration(self, table: int, condition: str) -> None:
+        mark_configuration(self._block.draft, table, condition)
 
     def accumulator(self, site: CallSite) -> Accumulator:
         found: Accumulator = self.call(site, ())

@@ -7,6 +7,7 @@ import time
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from frontend.errors import SqlError, unsupported
@@ -412,6 +413,10 @@ class SessionInformation:
                 without_unit(definition.default, unit),
                 without_unit(settings.reset_value(lowered), unit),
             )
+
+    def extension_directory(self) -> Path | None:
+        """Return the directory with the control files and scripts of extensions, or None if the node has none."""
+        return self._client.services.options.extension_directory
 
     def password_use(self, role: str) -> PasswordUse:
         """Return what logins would do with a password that SQL sets for a role."""

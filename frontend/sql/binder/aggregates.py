@@ -20,7 +20,7 @@ from frontend.sql.binder.coercion import coerce, common_type, to_common
 from frontend.sql.binder.collations import collator_for, grouping_key, inherit, input_collation, with_collation
 from frontend.sql.binder.expressions import bind_clause
 from frontend.sql.binder.operations import require_equality, signature
-from frontend.sql.binder.scopes import TableSource
+from frontend.sql.binder.scopes import TableSource, VirtualSource
 from frontend.sql.binder.sorting import bind_sort_items, make_sort_key
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import ast
@@ -262,22 +262,24 @@ class Grouping:
         if known is not None:
             return known
         source, attribute = self.query.binding.provenance.get(expression.id, (None, 0))
-        if not isinstance(source, TableSource) or source.query is not self.query:
+        if not isinstance(source, TableSource | VirtualSource) or source.query is not self.query:
             return None
-        key = source.table.primary_key
-        if key is None:
+        key = source.table.primary_key if isinstance(source, TableSource) else None
+        numbers = source.key_columns() if isinstance(source, VirtualSource) else key and key.columns
+        if not numbers:
             return None
         shared = set(range(len(self.keys)))
         for members in self.sets or ():
             shared &= set(members)
         grouped = {self.keys[place].id for place in shared if isinstance(self.keys[place], logical.ColumnRef)}  # type: ignore[attr-defined]
-        if any(source.use(number).id not in grouped for number in key.columns):
+        if any(source.use(number).id not in grouped for number in numbers):
             return None
-        if not self.query.binding.view_depth:
+        if key is not None and not self.query.binding.view_depth:
             self.query.binding.constraints.add(key.oid)
         column = self.query.new_column(source.column_name(attribute), expression)
         self._added[expression.id] = column
-        if source.table.children:  # Children can repeat a key. PostgreSQL then shows any one row of the group.
+        # Children can repeat a key. PostgreSQL then shows any one row of the group.
+        if isinstance(source, TableSource) and source.table.children:
             self._arbitrary += (len(self.keys),)
         self.keys.append(replace(expression, position=0))
         self.columns.append(column)

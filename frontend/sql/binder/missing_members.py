@@ -17,7 +17,7 @@ class MissingMember(SqlError):
 
 def refuse_missing(catalog: Catalog, kind: str, name: str, position: int = 0) -> None:
     """Raise 0A000 if a name that was not found is that of an object which an installed extension has in PostgreSQL."""
-    for extension in catalog.extensions:
+    for extension in filter(EXTENSIONS.__contains__, catalog.extensions):
         fact = EXTENSIONS[extension]
         if name and re.fullmatch(fact.missing, name):
             hint = f"ALTER EXTENSION {extension} UPDATE adds it." if name in dict(fact.types) else None

@@ -255,6 +255,15 @@ _PSEUDO_ATTRIBUTES = {number: (name, type_oid) for name, (number, type_oid) in S
 _FIRST_NORMAL_XID = 3
 
 
+_CATALOG_KEYS = {
+    "pg_aggregate": "aggfnoid", "pg_attribute": "attrelid attnum", "pg_db_role_setting": "setdatabase setrole",
+    "pg_description": "objoid classoid objsubid", "pg_foreign_table": "ftrelid", "pg_index": "indexrelid",
+    "pg_inherits": "inhrelid inhseqno", "pg_init_privs": "objoid classoid objsubid", "pg_range": "rngtypid",
+    "pg_partitioned_table": "partrelid", "pg_sequence": "seqrelid", "pg_shdescription": "objoid classoid",
+}  # fmt: skip
+"""The primary keys of system tables that have no column `oid`."""
+
+
 class VirtualSource(Source):
     """A virtual relation in FROM. Like a table, it outputs only the referenced columns."""
 
@@ -265,6 +274,11 @@ class VirtualSource(Source):
 
     def column_name(self, attribute: int) -> str:
         return self._described(attribute)[0]
+
+    def key_columns(self) -> tuple[int, ...]:
+        """Return the attribute numbers of the primary key that a system table has in PostgreSQL, if any."""
+        key = _CATALOG_KEYS.get(self.relation.name, "oid").split() if self.relation.is_table else []
+        return tuple([number for number, column in enumerate(self.relation.columns, 1) if column[0] in key])
 
     def _described(self, attribute: int) -> tuple[str, int, int]:
         if attribute > 0:

@@ -37,6 +37,7 @@ _IRREGULAR: dict[type[ast.Statement], str] = {
     **dict.fromkeys((ast.CreateEnum, ast.CreateComposite, ast.CreateRange), "CREATE TYPE"),
     **dict.fromkeys((ast.AlterEnum, ast.AlterComposite), "ALTER TYPE"),
     ast.AlterTextSearchMapping: "ALTER TEXT SEARCH CONFIGURATION",
+    ast.AlterExtensionMember: "ALTER EXTENSION",
     ast.RefreshCollation: "ALTER COLLATION",
     ast.Truncate: "TRUNCATE TABLE",
 }

@@ -19,8 +19,8 @@ from functools import partial
 
 import msgspec
 
-from frontend.builtin.extensions import EXTENSION_CLASSES, EXTENSIONS
-from frontend.builtin.installed_extensions import installed_functions
+from frontend.builtin.extensions import EXTENSION_CLASSES
+from frontend.builtin.installed_extensions import contents_of, installed_functions
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
@@ -32,6 +32,7 @@ from frontend.sql.binder.references import known_references
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment
+from frontend.sql.ddl.extension_members import extension_of
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.attributes import dropped_column, refresh_column_fields, with_column
 from frontend.sql.ddl.table_parts import constraints, partition_keys
@@ -188,15 +189,20 @@ class Removal:
         """Drop these and the added targets with their dependents. Without `cascade`, dependents raise 2BP01."""
         for target in targets:
             self.add(target)
+        for target in self._targets:
+            if (extension := self._extension(target)) and extension not in self._chosen:
+                raise names.required_by(self.describe(target), self.describe(extension))
         waiting = list(self._targets)
         while waiting:
             cause = waiting.pop(0)
-            for part in self._parts(cause):
+            for part in (parts := [*self._parts(cause)]):
                 if part not in self._chosen:
                     self._chosen[part] = None
                     waiting.append(part)
                 self._silent.add(part)
-            for dependent in sorted(self._dependents(cause), key=partial(self._place, cause)):
+            dependents = [self._extension(each) or each for each in self._dependents(cause)]
+            dependents += filter(None, map(self._extension, parts))
+            for dependent in sorted(dependents, key=partial(self._place, cause)):
                 if dependent not in self._chosen and not self._covered(dependent):
                     self._chosen[dependent] = None
                     self._causes[dependent] = cause
@@ -206,6 +212,9 @@ class Removal:
             raise self._refusal(others)
         if others:
             self._announce(others)
+        if DropTarget("extension", running := self.environment.draft.extension) in self._chosen:
+            name = self.catalog.objects[running].name
+            raise SqlError("55000", f'cannot drop extension "{name}" because it is being modified')
         for item in self._chosen:
             relation = self.catalog.objects.get(item.oid) if item.kind == "relation" else None
             if isinstance(relation, Table):
@@ -224,6 +233,11 @@ class Removal:
         if item.kind == "default":
             return ATTRDEF_OID, default_oid(item.oid, item.part), 0
         return (PART_CLASSES[item.kind], item.part, 0) if item.kind in PART_CLASSES else address_of(record)
+
+    def _extension(self, item: DropTarget) -> DropTarget | None:
+        """Return the extension without which `item` cannot be dropped, or None. Its own script can drop a member."""
+        found = extension_of(self.catalog, item.oid) if item.kind in _WHOLE_OBJECTS else None
+        return None if found is None or found.oid == self.environment.draft.extension else DropTarget.of(found)
 
     def _covered(self, item: DropTarget) -> bool:
         """Check whether `item` is part of a relation or type that is being dropped as a whole."""
@@ -269,7 +283,8 @@ class Removal:
             extension = objects[item.oid]
             assert isinstance(extension, Extension)
             yield from self._functions(item.oid)
-            for _, type_oid in EXTENSIONS[extension.name].types:
+            yield from [DropTarget.of(objects[each.oid]) for each in extension.members if each.oid in objects]
+            for _, type_oid in contents_of(extension).types:
                 if type_oid in objects:
                     yield DropTarget("type", type_oid)
             for relation_oid in extension.relations:
@@ -357,7 +372,7 @@ class Removal:
                 yield from users_of(self.catalog, item.part, written_name(self.catalog, proc_by_oid(item.part))[1])
             case "extension":
                 for extension in self.catalog.extensions.values():
-                    if objects[item.oid].name in EXTENSIONS[extension.name].requires:
+                    if objects[item.oid].name in contents_of(extension).requires:
                         yield DropTarget.of(extension)
             case "operator class":
                 for index, class_oid in self._classed_indexes(item.oid):

@@ -390,6 +390,7 @@ class CatalogDraft:
         catalog: The catalog for name resolution and planning. Until the first change it is the same object that was
             passed to the constructor.
         share: The reserve of identifiers that the running statement may use (`share_of`).
+        extension: The OID of the extension whose script is running, or 0.
         is_indexing: DDL is computing index entries for existing rows, and would miss the writes of a routine.
         touched: The OIDs of the objects that the running DDL statements have changed, in order.
         held, scanned: Those that they have passed to `hold`, and those of the tables whose rows they have read.
@@ -398,7 +399,7 @@ class CatalogDraft:
 
     __slots__ = (
         "_allocator", "_base", "_bytes", "_node_formats", "_over", "_record_bytes", "_transaction", "catalog",
-        "held", "is_indexing", "new_oids", "scanned", "share", "touched",
+        "extension", "held", "is_indexing", "new_oids", "scanned", "share", "touched",
     )  # fmt: skip
 
     def __init__(
@@ -416,7 +417,7 @@ class CatalogDraft:
         self._over = (catalog, catalog, catalog)
         self._bytes = 0
         self.is_indexing = False
-        self.share = 0
+        self.share = self.extension = 0
         self._record_bytes: dict[int, int] = {}
         self.touched: list[int] = []
         self.held: list[int] = []

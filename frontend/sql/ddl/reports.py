@@ -33,6 +33,7 @@ from storage.catalog.objects import (
     EnumType,
     EventTrigger,
     Index,
+    Schema,
     Sequence,
     Table,
     View,
@@ -46,6 +47,7 @@ def add_statement(environment: DdlEnvironment, node: ast.Statement, before: Cata
     """Add a statement that has changed the objects with the OIDs `touched` to the environment's report."""
     report, after = environment.report, environment.draft.catalog
     assert report is not None
+    report.in_extension = bool(environment.draft.extension)
     old, new = _entries(before, touched), _entries(after, touched)
     added = [address for address in new if address not in old]
     commands = [*_commands(environment, report, node, before, touched, added)]
@@ -105,6 +107,7 @@ def _commands(
         case ast.CreateView() if not any(each[2] == 0 for each in added):  # PostgreSQL also alters a replaced view.
             targets = [address_of(names.require_relation(environment, node.relation))] * 2
         case ast.CreateExtension():
+            yield from [Command("CREATE SCHEMA", address_of(each)) for each in changed if isinstance(each, Schema)]
             targets = [address_of(catalog.extensions[node.name])] if added else []
         case ast.AlterPublication() if node.action != "options":
             targets = [*added]

@@ -23,7 +23,7 @@ from frontend.sql.parser.nonstandard_strings import require_standard
 from frontend.sql.parser.plpgsql import SQLSTATE, sqlstates_of
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, sites
-from frontend.sql.routines.results import ON_DEMAND, Nesting, Result
+from frontend.sql.routines.results import ALL, ON_DEMAND, Nesting, Result
 from frontend.sql.routines.sites import Session, Values
 from frontend.sql.routines.stack import add_stack
 from frontend.types import oids
@@ -311,6 +311,32 @@ class Dynamic:
         if len(queries) != 1:
             raise SqlError("42P11", "cannot open multi-query plan as cursor")
         return open_cursor(session, name, scroll, queries[0], [argument[0] for argument in arguments])
+
+
+def run_script(session: Session, context: Context, arguments: Sequence[Any]) -> None:
+    """Run an extension's script as the body of a routine, whose arguments are its text and the plan scope."""
+    text, plan_scope = arguments
+    layout, namespace = sites.Layout([], sites.Validity(session.scope(), plan_scope)), tree.Namespace(None, "")
+    try:
+        statements = session.parse(text)
+    except SqlError as error:
+        line = text.count("\n", 0, error.position) + 1
+        error.context, error.position = f"line {line} of an extension script", None
+        raise
+    for parsed in statements:
+        if isinstance(parsed.statement, ast.Transaction):
+            raise SqlError("0A000", "transaction control statements are not allowed within an extension script")
+        _ScriptStatement(layout, tree.Sql(parsed.statement, parsed.source, namespace), ALL).run(session, [])
+
+
+class _ScriptStatement(sites.Query):
+    """A statement whose errors, as in PostgreSQL, have no position and no line of CONTEXT."""
+
+    def locate(self, error: SqlError) -> None:
+        error.position = None
+
+    def context_line(self, error: SqlError) -> None:
+        return None
 
 
 def using_columns(arguments: Sequence[Record]) -> list[logical.Column]:

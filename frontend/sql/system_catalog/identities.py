@@ -38,6 +38,7 @@ from storage.catalog.objects import (
     CatalogObject,
     CompositeType,
     Domain,
+    Extension,
     Publication,
     Routine,
     Table,
@@ -91,7 +92,7 @@ def _named(kind: str, *names: str) -> Identity:
 
 
 def _names(catalog: Catalog, item: CatalogObject) -> list[str]:
-    schema = catalog.objects.get(getattr(item, "schema", 0))
+    schema = None if isinstance(item, Extension) else catalog.objects.get(getattr(item, "schema", 0))
     return [item.name] if schema is None else ["pg_temp" if is_temporary(schema.oid) else schema.name, item.name]
 
 

@@ -8,14 +8,17 @@ into any PostgreSQL.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import permutations
 
 from frontend.access.privileges import OWN_RELATION_ACL, initial_acls
 from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSION_METHODS, EXTENSIONS
-from frontend.builtin.installed_extensions import installed_casts, installed_functions, installed_operators
+from frontend.builtin.installed_extensions import contents_of, installed_casts, installed_functions, installed_operators
 from frontend.builtin.procs import SYS_PROCS
+from frontend.builtin.registry import scalar, set_returning
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.extension_files import ExtensionFiles, control_files, find_files
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.sql.system_catalog.relations import (
@@ -29,6 +32,7 @@ from frontend.sql.system_catalog.relations import (
     OPERATOR_OID,
     PROC_OID,
     TYPE_OID,
+    class_of,
     extension_operator_classes,
 )
 from frontend.sql.system_catalog.routines import LANGUAGE_CLASS_OID, LANGUAGES
@@ -57,6 +61,13 @@ def _pg_init_privs(context: Context) -> Iterator[Row]:
             owner = context.catalog.objects[oid].owner
             installed = [(grantee and owner, owner, letters) for grantee, _, letters in OWN_RELATION_ACL]
             yield (oid, CLASS_OID, 0, "e", acl_texts(context.catalog, installed))
+        for member in extension.members:
+            if item := context.catalog.objects.get(member.oid):
+                for number, granted in member.acls:
+                    kept = [
+                        each for each in granted if all(not oid or oid in context.catalog.objects for oid in each[:2])
+                    ]
+                    yield (item.oid, class_of(item), number, "e", acl_texts(context.catalog, kept))
 
 
 def default_acl_oid(item: DefaultAcl) -> int:
@@ -74,8 +85,16 @@ def _pg_default_acl(context: Context) -> Iterator[Row]:
 def _pg_extension(context: Context) -> Iterator[Row]:
     yield (PLPGSQL_EXTENSION_OID, PLPGSQL.name, BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, False, PLPGSQL.release, None, None)
     for item in context.catalog.extensions.values():
-        relocatable = EXTENSIONS[item.name].relocatable
-        yield (item.oid, item.name, item.owner, item.schema, relocatable, item.release, None, None)
+        relocatable = contents_of(item).relocatable
+        tables = {each.oid: each.condition for each in item.configuration if each.oid in context.catalog.objects}
+        configuration = [*tables] or None, [*tables.values()] or None
+        yield (item.oid, item.name, item.owner, item.schema, relocatable, item.release, *configuration)
+
+
+@scalar("pg_extension_config_dump(regclass,text)", context=True)
+def pg_extension_config_dump(context: Context, table: int, condition: str) -> str:
+    context.routines.mark_configuration(table, condition)
+    return ""
 
 
 def _installed(context: Context, name: str) -> str | None:
@@ -85,18 +104,34 @@ def _installed(context: Context, name: str) -> str | None:
     return None if found is None else found.release
 
 
-@rows_of("pg_catalog", "pg_available_extensions")
+@rows_of("pg_catalog", "pg_available_extensions", from_catalog=False)
 def _pg_available_extensions(context: Context) -> Iterator[Row]:
     for fact in EXTENSIONS.values():
         yield (fact.name, fact.release, _installed(context, fact.name), fact.comment)
+    for files in map(ExtensionFiles, control_files(context.system.extension_directory()).values()):
+        yield (files.name, files.primary.default_version, _installed(context, files.name), files.primary.comment)
 
 
-@rows_of("pg_catalog", "pg_available_extension_versions")
+@rows_of("pg_catalog", "pg_available_extension_versions", from_catalog=False)
 def _pg_available_extension_versions(context: Context) -> Iterator[Row]:
     for fact in EXTENSIONS.values():
         installed = _installed(context, fact.name) == fact.release
         place = fact.relocatable, fact.schema, list(fact.requires) or None
         yield (fact.name, fact.release, installed, True, fact.is_trusted, *place, fact.comment)
+    for files in map(ExtensionFiles, control_files(context.system.extension_directory()).values()):
+        for version, path in [*files.paths("").items()][1:]:
+            control, first = files.control(version), files.control(path[1])
+            flags = _installed(context, files.name) == version, control.superuser, control.trusted, control.relocatable
+            yield (files.name, version, *flags, first.schema, [*control.requires] or None, first.comment)
+
+
+@set_returning("pg_extension_update_paths(name)", context=True)
+def pg_extension_update_paths(context: Context, name: str) -> Iterator[Row]:
+    if name not in EXTENSIONS:  # A built-in one has a single version.
+        files = find_files(context.system.extension_directory(), name)
+        paths = {version: files.paths(version) for version in sorted(set().union(*files.scripts) - {""})}
+        for old, new in permutations(paths, 2):
+            yield (old, new, "--".join(paths[old].get(new, ())) or None)
 
 
 def extension_members(context: Context) -> Iterator[Row]:
@@ -121,10 +156,12 @@ def extension_members(context: Context) -> Iterator[Row]:
         if name in context.catalog.extensions:
             yield (ACCESS_METHOD_OID, oid, 0, EXTENSION_OID, context.catalog.extensions[name].oid, 0, "e")
     for extension in context.catalog.extensions.values():
-        for _, type_oid in EXTENSIONS[extension.name].types:
+        for _, type_oid in contents_of(extension).types:
             if type_oid in context.catalog.objects:
                 yield (TYPE_OID, type_oid, 0, EXTENSION_OID, extension.oid, 0, "e")
-        for name in EXTENSIONS[extension.name].requires:
+        for name in contents_of(extension).requires:
             yield (EXTENSION_OID, extension.oid, 0, EXTENSION_OID, context.catalog.extensions[name].oid, 0, "n")
+        for item in filter(None, [context.catalog.objects.get(each.oid) for each in extension.members]):
+            yield (class_of(item), item.oid, 0, EXTENSION_OID, extension.oid, 0, "e")
         for relation_oid in extension.relations:
             yield (CLASS_OID, relation_oid, 0, EXTENSION_OID, extension.oid, 0, "e")

@@ -26,7 +26,7 @@ ALTER EVENT TRIGGER b RENAME TO "B b";
 ALTER EVENT TRIGGER b DISABLE;
 DROP EVENT TRIGGER IF EXISTS b;
 ALTER EVENT TRIGGER "B b" ENABLE REPLICA;
-SELECT evtname, evtevent, evtfoid::regproc, evtenabled, evttags, obj_description(oid, 'pg_event_trigger'),
+SELECT evtname, evtevent, evtfoid::regproc::text, evtenabled, evttags, obj_description(oid, 'pg_event_trigger'),
     pg_describe_object(tableoid, oid, 0), pg_identify_object(tableoid, oid, 0) FROM pg_event_trigger ORDER BY 1;
 DROP TABLE IF EXISTS absent;
 SET session_replication_role = replica;
@@ -91,6 +91,11 @@ CREATE INDEX CONCURRENTLY j ON t (m);
 ALTER INDEX j RENAME TO k;
 ALTER INDEX k SET (fillfactor = 50);
 DROP INDEX CONCURRENTLY k;
+-- pgroll's trigger relies on the primary keys of the catalog.
+SELECT indisunique, relname FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE indrelid = 't'::regclass
+    GROUP BY indexrelid, c.oid ORDER BY 2;
+SELECT attname FROM pg_attribute GROUP BY attrelid;
+SELECT rolname FROM pg_roles GROUP BY oid;
 TRUNCATE u;
 REINDEX TABLE u;
 ALTER TABLE IF EXISTS absent ADD a int;

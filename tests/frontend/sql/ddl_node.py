@@ -291,6 +291,9 @@ class TestSession:
     def replication_slots(self) -> Iterable[SlotRow]:
         return []
 
+    def extension_directory(self) -> None:
+        return None
+
     def password_use(self, role: str) -> PasswordUse:
         """Return what logins would do with a password that SQL sets for a role."""
         return "accepted"

@@ -40,9 +40,7 @@ def create_schema(
     if environment.draft.catalog.schema(name) is not None or name in registry.SYSTEM_SCHEMAS:
         names.report_duplicate(environment, "42P06", f'schema "{name}" already exists', skips=node.if_not_exists)
         return "CREATE SCHEMA"
-    draft = environment.draft
-    acl, database = initial_acl(draft.catalog, "n", owner), draft.catalog.database_oid
-    draft.put(Schema(oid=draft.new_oid(), name=name, owner=owner, acl=acl, database=database))
+    add_schema(environment, name, owner)
     if node.elements:
         context = environment.context
         # This must be the setting itself, so that the SET clause of a function that an element calls replaces it.
@@ -52,6 +50,16 @@ def create_schema(
             for element in sorted(node.elements, key=_execution_rank):
                 yield from steps_as(context, owner, run(environment, _inside(element, name)))
     return "CREATE SCHEMA"
+
+
+def add_schema(environment: DdlEnvironment, name: str, owner: int) -> Schema:
+    """Create a schema whose name is free. Raise 42501 without CREATE on the database, 42939 for a reserved name."""
+    environment.context.principal.require_database("C")
+    _check_name(name)
+    draft = environment.draft
+    acl, database = initial_acl(draft.catalog, "n", owner), draft.catalog.database_oid
+    draft.put(schema := Schema(oid=draft.new_oid(), name=name, owner=owner, acl=acl, database=database))
+    return schema
 
 
 def _execution_rank(element: ast.Statement) -> int:

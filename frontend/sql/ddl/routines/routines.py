@@ -22,6 +22,7 @@ from frontend.sql.ddl.arguments.routine_names import find_function, missing_part
 from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
+from frontend.sql.ddl.extension_scripts import require_member
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import ObjectKind, change_member_owner, implements
 from frontend.sql.ddl.stored import expressions, standard_bodies
@@ -285,6 +286,8 @@ def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -
     else:
         names.require_owner(environment, old)
         _check_replacement(environment, old, routine)
+        if draft.extension:
+            require_member(environment, old, is_replaced=True)
         routine = replace(routine, oid=old.oid, owner=old.owner, acl=old.acl, comment=old.comment, version=old.version)
     draft.put(routine)
     if environment.report is not None:

@@ -101,6 +101,7 @@ from frontend.sql.parser.ast.expressions import (
 from frontend.sql.parser.ast.maintenance import Checkpoint, Cluster, Reindex, ReindexKind, Vacuum, VacuumTarget
 from frontend.sql.parser.ast.objects import (
     AlterExtension,
+    AlterExtensionMember,
     Comment,
     CreateExtension,
     CreateSchema,
@@ -226,7 +227,8 @@ from frontend.sql.parser.ast.types import (
 
 __all__ = [
     "AggregateOption", "Alias", "AlterComposite", "AlterDatabase", "AlterDefaultPrivileges", "AlterDomain", "AlterEnum",
-    "AlterExtension", "AlterPolicy", "AlterPublication", "AlterRole", "AlterRoleSetting", "AlterRoutine",
+    "AlterExtension", "AlterExtensionMember",
+    "AlterPolicy", "AlterPublication", "AlterRole", "AlterRoleSetting", "AlterRoutine",
     "AlterSequence", "AlterTable", "AlterTableAction", "AlterTableKind", "AlterTextSearchDictionary",
     "AlterTextSearchMapping", "ArrayConstructor", "AsOf", "AsOfQuery", "Assignment", "AttributeAction", "Between",
     "BooleanExpression", "Call", "Case", "Cast", "Checkpoint", "CloseCursor", "Cluster", "Coalesce", "Collate",

@@ -32,6 +32,14 @@ class AlterExtension(Statement):
     release: str | None = None
 
 
+class AlterExtensionMember(Statement):
+    """ALTER EXTENSION ... ADD or DROP. `member` names the object as COMMENT ON does, and has no text."""
+
+    name: str
+    adds: bool
+    member: Comment
+
+
 class Rename(Statement):
     """ALTER ... RENAME TO.
 

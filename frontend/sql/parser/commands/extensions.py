@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.sql.parser import ast
+from frontend.sql.parser.commands.objects import parse_object
 from frontend.sql.parser.commands.settings import parse_word_or_string
 from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
@@ -37,8 +38,8 @@ def parse_alter_extension(parser: Parser) -> ast.Statement:
     """Parse ALTER EXTENSION."""
     position = parser.begin("alter", "extension")
     result = ast.AlterExtension(parser.name(), position=position)
-    if parser.type in ("add", "drop"):
-        raise unsupported("ALTER EXTENSION … ADD and DROP", position=position)
+    if verb := parser.accept_any("add", "drop"):
+        return ast.AlterExtensionMember(result.name, verb == "add", parse_object(parser, position), position=position)
     if parser.accept_phrase("set", "schema"):
         result.schema = parser.name()
         return result

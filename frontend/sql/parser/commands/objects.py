@@ -212,7 +212,14 @@ def parse_drop(parser: Parser) -> ast.Statement:
 @production("comment")
 def parse_comment(parser: Parser) -> ast.Comment:
     """Parse COMMENT ON."""
-    position = parser.begin("comment", "on")
+    result = parse_object(parser, parser.begin("comment", "on"))
+    parser.expect("is")
+    result.text = None if parser.accept("null") else parser.string()
+    return result
+
+
+def parse_object(parser: Parser, position: int) -> ast.Comment:
+    """Parse the kind and name of an object, as they follow COMMENT ON or ALTER EXTENSION … ADD."""
     kind = parser.type
     result = ast.Comment(kind, [], None, position=position)
     if parser.accept_any(*FUNCTION_KINDS):
@@ -243,8 +250,6 @@ def parse_comment(parser: Parser) -> ast.Comment:
     else:
         parser.words(SIMPLE_DROPS)
         raise parser.error()
-    parser.expect("is")
-    result.text = None if parser.accept("null") else parser.string()
     return result
 
 
