@@ -106,9 +106,9 @@ def _commands(
             targets = [_part(catalog, relation, tag.split()[1].lower(), node.name)]
         case ast.CreateView() if not any(each[2] == 0 for each in added):  # PostgreSQL also alters a replaced view.
             targets = [address_of(names.require_relation(environment, node.relation))] * 2
-        case ast.CreateExtension():
+        case ast.CreateExtension() | ast.AlterExtension():
             yield from [Command("CREATE SCHEMA", address_of(each)) for each in changed if isinstance(each, Schema)]
-            targets = [address_of(catalog.extensions[node.name])] if added else []
+            targets = [address_of(catalog.extensions[node.name])] if changed else []
         case ast.AlterPublication() if node.action != "options":
             targets = [*added]
         case _ if tag.startswith(("CREATE", "SELECT")):

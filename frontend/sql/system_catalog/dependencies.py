@@ -105,7 +105,7 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                 yield (class_of(item), item.oid, 0, PROC_OID, item.function, 0, "n")
             case View() | MaterializedView():
                 yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
-                yield from _types_of_columns(item)
+                yield from _columns(item)
                 rule = rule_oid(item.oid)
                 yield (REWRITE_OID, rule, 0, CLASS_OID, item.oid, 0, "i")
                 yield from _relations_read(REWRITE_OID, rule, item)
@@ -184,8 +184,11 @@ def _triggers(relation: Table | View) -> Iterator[Row]:
             yield (CONSTRAINT_OID, trigger.constraint.oid, 0, TRIGGER_OID, trigger.oid, 0, "i")
 
 
-def _types_of_columns(relation: Table | View) -> Iterator[Row]:
+def _columns(relation: Table | View) -> Iterator[Row]:
     for column in relation.columns:
+        if column.default is not None and not column.dropped:
+            oid = default_oid(relation.oid, column.number)
+            yield (ATTRDEF_OID, oid, 0, CLASS_OID, relation.oid, column.number, "i" if column.generated else "a")
         if is_user_type(column.type) and not column.dropped:
             yield (CLASS_OID, relation.oid, column.number, TYPE_OID, column.type, 0, "n")
         if column.collation >= FIRST_USER_OID and not column.dropped:
@@ -193,7 +196,7 @@ def _types_of_columns(relation: Table | View) -> Iterator[Row]:
 
 
 def _table(table: Table) -> Iterator[Row]:
-    yield from _types_of_columns(table)
+    yield from _columns(table)
     if table.parent:
         yield (CLASS_OID, table.oid, 0, CLASS_OID, table.parent, 0, "a")
     for policy in table.policies:
@@ -201,11 +204,6 @@ def _table(table: Table) -> Iterator[Row]:
         yield from _relations_read(POLICY_OID, policy.oid, policy, table.oid)
     for parent in table.inherits:
         yield (CLASS_OID, table.oid, 0, CLASS_OID, parent, 0, "n")
-    for column in table.columns:
-        if column.default is None or column.dropped:
-            continue
-        oid = default_oid(table.oid, column.number)
-        yield (ATTRDEF_OID, oid, 0, CLASS_OID, table.oid, column.number, "i" if column.generated else "a")
     for constraint in table.constraints:
         if constraint.parent and constraint.kind != "c":
             yield (CONSTRAINT_OID, constraint.oid, 0, CONSTRAINT_OID, constraint.parent, 0, "P")
