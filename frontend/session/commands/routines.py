@@ -22,7 +22,7 @@ from __future__ import annotations
 import sys
 import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from functools import partial
 from itertools import islice
 from time import perf_counter, thread_time
@@ -45,6 +45,7 @@ from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.savepoints import INTERNAL_SAVEPOINT
 from frontend.session.state.transaction_modes import MODES
 from frontend.sql.binder.recording import recorded
+from frontend.sql.ddl.extension_members import mark_configuration
 from frontend.sql.ddl.routines.routines import language_error
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.cursor_locks import indexes_committed_since
@@ -69,6 +70,7 @@ from storage.waiting import ReadFailed, require_stack
 
 if TYPE_CHECKING:
     from frontend.builtin.registry import Accumulator
+    from frontend.evaluation.ddl_report import DdlEvent
     from frontend.evaluation.trigger_data import Row, TriggerData
     from frontend.session.state.client import Client
     from frontend.sql.binder.statement import Variables
@@ -125,6 +127,7 @@ class SessionRoutines:
     Attributes:
         depth: The number of running routines.
         is_compiling: A body is being compiled, which resolves some of its names.
+        ddl_event: The event of the innermost running event trigger.
     """
 
     def __init__(self, client: Client, command: Command) -> None:
@@ -134,6 +137,7 @@ class SessionRoutines:
         self.scope = client.context.scope
         self.depth = 0
         self.is_compiling = False
+        self.ddl_event: DdlEvent | None = None
         self._is_top = False  # The statements of the running body are not nested.
         self._may_commit = False
         self._is_read_only = False  # The running routine is not VOLATILE.
@@ -202,6 +206,21 @@ class SessionRoutines:
         rows: Iterable[Sequence[Any]] = self._run(routine, self._compile(routine, site)[0], (text,))
         return rows
 
+    def run_script(self, text: str, extension: int, role: int | None) -> None:
+        from frontend.sql.routines.statements import run_script
+
+        routine = Routine(oid=0, name="script", schema=0, type=oids.VOID, language="sql")
+        draft = self._block.current_draft()
+        draft.extension = extension
+        try:
+            with nullcontext() if role is None else self.context.acting_as(role):
+                self._run(routine, run_script, (text, self.context.plan_scope))
+        finally:
+            draft.extension = self.context.known_scope = 0
+
+    def mark_configuration(self, table: int, condition: str) -> None:
+        mark_configuration(self._block.draft, table, condition)
+
     def accumulator(self, site: CallSite) -> Accumulator:
         found: Accumulator = self.call(site, ())
         return found
@@ -217,6 +236,14 @@ class SessionRoutines:
         if site is None:
             self._bodies.put(key, site := CallSite(oid, (), oids.TRIGGER, (), key[1], key[2]))
         return self.call(site, (data, old, new))
+
+    def fire_event_trigger(self, function: int, event: DdlEvent) -> None:
+        """Run the function with this OID as an event trigger, inside the current statement."""
+        outer, self.ddl_event = self.ddl_event, event
+        try:
+            self.call(CallSite(function, (), oids.VOID), (event.name, event.tag))
+        finally:
+            self.ddl_event = outer
 
     def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Generator[Any, None, None]:
         self._stay_in_node()
@@ -415,7 +442,7 @@ class SessionRoutines:
     def cursor_step(self, attempt: Callable[[], Value]) -> Value:
         self._is_fetching = False
         try:
-            result: Value = self.tasks.run_here(self._runner.execute(partial(_as_steps, attempt)))
+            result: Value = self.tasks.run_here(self._runner.execute(partial(as_steps, attempt)))
         finally:
             self._is_fetching = True
         return result
@@ -514,7 +541,7 @@ class SessionRoutines:
             finally:
                 self._is_top = self._may_commit = False
 
-        result: Value = yield from self._runner.execute(partial(_as_steps, attempt), is_compound=True)
+        result: Value = yield from self._runner.execute(partial(as_steps, attempt), is_compound=True)
         self._client.portals.savepoint_released(len(block.savepoints))
         return result
 
@@ -580,7 +607,7 @@ class SessionRoutines:
             return attempt()
         self._is_top = False
         try:
-            result: Value = self.tasks.run_here(self._runner.execute(partial(_as_steps, attempt)))
+            result: Value = self.tasks.run_here(self._runner.execute(partial(as_steps, attempt)))
         finally:
             self._is_top = True
         return result
@@ -891,7 +918,8 @@ class _Rows:
             self._checked = len(self.rows)
 
 
-def _as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
+def as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
+    """Call `run` in a generator, for `Runner.execute`."""
     return run()
     yield TICK
 
