@@ -121,9 +121,9 @@ REFUSED: dict[str, list[str]] = {
         "CREATE UNIQUE INDEX ON page_t (to_tsvector('simple', 'a' || a::text))",
         "CREATE TABLE x (a tsquery) PARTITION BY LIST (a)",
     ],
-    "`pg_identify_object()` and the other functions for object addresses, except `pg_describe_object()`": [
-        "SELECT pg_identify_object('pg_class'::regclass, 'page_t'::regclass, 0)",
-        "SELECT pg_identify_object_as_address('pg_class'::regclass, 'page_t'::regclass, 0)",
+    "`pg_get_object_address()`, and `pg_identify_object()` for system relations and some other built-in objects": [
+        "SELECT pg_identify_object('pg_class'::regclass, 'pg_am'::regclass, 0)",
+        "SELECT pg_identify_object_as_address('pg_class'::regclass, 'pg_am'::regclass, 0)",
         "SELECT pg_get_object_address('table', '{page_t}', '{}')",
     ],
     "Rules": ["CREATE RULE page_r AS ON INSERT TO page_t DO INSTEAD NOTHING"],

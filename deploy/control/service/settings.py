@@ -44,6 +44,7 @@ CLUSTER_TUNABLE = (
     "commit_failure_share",
     "conflict_window_seconds",
     "connections_max",
+    "extension_directory",
     "http_allowed_origins",
     "http_sql_request_bytes_max",
     "http_sql_result_bytes_max",

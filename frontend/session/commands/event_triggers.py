@@ -115,5 +115,5 @@ class EventTriggers:
 
 def _rewrites_once(node: ast.Statement) -> bool:
     """Check whether a table's first rewrite is its only one. table_rewrite fires once, with all the reasons."""
-    kinds = [each.kind for each in node.actions] if isinstance(node, ast.AlterTable) else []
+    kinds: list[str] = [each.kind for each in node.actions] if isinstance(node, ast.AlterTable) else []
     return sum(map(kinds.count, ("add column", "set logged", "set unlogged"))) + ("alter column type" in kinds) < 2

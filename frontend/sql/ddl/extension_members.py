@@ -17,17 +17,17 @@ from storage.catalog.objects import (
     CatalogObject,
     ConfigurationTable,
     Database,
-    ExtendedStatistics,
     Extension,
     ExtensionMember,
     Index,
     Publication,
     Role,
+    TableAttachment,
     UserMultirange,
     is_temporary,
 )
 
-NeverMember = Database | ExtendedStatistics | Extension | Index | Publication | Role
+NeverMember = Database | TableAttachment | Extension | Index | Publication | Role
 
 
 def extension_of(catalog: Catalog, oid: int) -> Extension | None:

@@ -15,7 +15,9 @@ import msgspec
 from frontend.sql.ddl.administration.templates import OID_FIELDS
 from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
 
-NOT_OF_THE_DATABASE = {"acl", "compared_as", "database", "difference", "operator_class", "owner", "role", "roles"}
+NOT_OF_THE_DATABASE = {
+    "acl", "acls", "compared_as", "database", "difference", "operator_class", "owner", "role", "roles",
+}  # fmt: skip
 """Fields that hold OIDs of roles, built-in objects or databases."""
 NUMBERS = {
     "condition_columns", "high", "inherit_gaps", "low", "modulus", "numbers", "remainder", "target",

@@ -341,12 +341,15 @@ def alter_extension_member(environment: DdlEnvironment, node: ast.AlterExtension
 
 def _find_member(environment: DdlEnvironment, named: ast.Comment) -> CatalogObject:
     """Return the object that ALTER EXTENSION names. Raise 42501 unless the current role owns it."""
-    if named.kind in ("database", "extension", "index", "publication", "role", "statistics"):
-        raise SqlError("42P17", "cannot add an object of this type to an extension")
+    refusal = SqlError("42P17", "cannot add an object of this type to an extension")
+    if named.kind in ("database", "role"):
+        raise refusal
     if named.function is not None and named.names:
         return require_routine(environment, named.kind, named.function, "ALTER EXTENSION")
     if isinstance(kind := KINDS.get(named.kind), RecordKind):
         item: CatalogObject = kind.find_owned(environment, named.names)
+        if isinstance(item, extension_members.NeverMember):
+            raise refusal
         if not isinstance(item, UserMultirange):  # It exists only together with its range type.
             return item
     raise unsupported(f"this {named.kind} as a member of an extension")

@@ -205,6 +205,9 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "lastval": ("nextval('counter') = lastval()",),
     "nextval": ("nextval('counter')",),
     "pg_column_is_updatable": ("pg_column_is_updatable('every', 1::int2, true)",),
+    "pg_extension_update_paths": ("(select count(*) from pg_extension_update_paths('plpgsql'))",),
+    "pg_identify_object": ("pg_identify_object('pg_class'::regclass, 'every'::regclass, 1)",),
+    "pg_identify_object_as_address": ("pg_identify_object_as_address('pg_type'::regclass, 'mood[]'::regtype, 0)",),
     "pg_describe_object": ("pg_describe_object('pg_class'::regclass, 'every'::regclass, 0)",),
     "pg_get_expr": (
         "(select pg_get_expr(adbin, adrelid) from pg_attrdef where adrelid = 'every'::regclass)",
