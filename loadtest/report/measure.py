@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
-from itertools import product
+from itertools import chain, product
 from pathlib import Path
 from typing import TypeVar
 
@@ -35,9 +35,9 @@ from loadtest.tpch_queries import TPCH_QUERIES
 
 FULL = Sizes(
     rounds=3, pgbench_seconds=2, pgbench_scale=10, pgbench_protocols=compare.PROTOCOLS, shop_orders=shop.ORDERS,
-    tpch_scale=0.1, bulk_rows=200_000,
+    tpch_scale=0.1, bulk_rows=200_000, write_seconds=30,
 )  # fmt: skip
-"""Sizes for a run of about 20 minutes on two idle cores."""
+"""Sizes for a run of about 45 minutes on two idle cores."""
 QUICK = Sizes(
     rounds=2, pgbench_seconds=1, pgbench_scale=1, pgbench_protocols=("prepared",), shop_orders=3000, tpch_scale=0.002,
     bulk_rows=5000,
@@ -133,10 +133,14 @@ def _regions(sizes: Sizes) -> Iterator[Measurement]:
 
 
 def _pgbench(sizes: Sizes, *, replicated: bool) -> Iterator[Measurement]:
-    scripts = [script for script in compare.SCRIPTS if not (replicated and script == "select-only")]
-    workloads = product(scripts, sizes.pgbench_protocols, _CLIENTS)
+    reads = product(["select-only"], () if replicated else sizes.pgbench_protocols, _CLIENTS)
+    # Rounds of writes are long, so they use only the protocol with which Boreal compares worse.
+    writes = product(["tpcb-like", "simple-update"], ["prepared"], _CLIENTS)
     with compare.pgbench_servers(sizes.pgbench_scale, replicated=replicated) as servers:
-        for cells in compare.measure_workloads(*servers, workloads, sizes.rounds, sizes.pgbench_seconds):
+        for cells in chain(
+            compare.measure_workloads(*servers, reads, sizes.rounds, sizes.pgbench_seconds),
+            compare.measure_workloads(*servers, writes, sizes.rounds, sizes.write_seconds),
+        ):
             first = cells[0]
             yield Measurement(
                 f"{_SCRIPT_NAMES[first.script]}, {first.protocol}, {_clients(first.clients)}",
@@ -159,7 +163,7 @@ def _tpcc(sizes: Sizes, scale: Scale) -> Iterator[Measurement]:
                 tpcc_tables.load(connection, scale)
         wait_until_idle(boreal)
         for clients in _CLIENTS:
-            run = partial(tpcc.measure, kind="all", clients=clients, seconds=4 * sizes.pgbench_seconds)
+            run = partial(tpcc.measure, kind="all", clients=clients, seconds=max(sizes.write_seconds, 4))
             rounds = [(run(boreal), run(postgresql)) for _ in range(sizes.rounds)]
             yield Measurement(
                 f"TPC-C, {_clients(clients)}",

@@ -39,10 +39,11 @@ SECTIONS = {
     ),
     "pgbench-one-node": Section(
         "Transactions on one node",
-        "PostgreSQL's `pgbench` runs at scale {0.pgbench_scale} for {0.pgbench_seconds} s per round. Select-only reads "
+        "PostgreSQL's `pgbench` runs at scale {0.pgbench_scale} for {0.pgbench_seconds} s per round of reads and "
+        "{0.write_seconds} s per round of writes. Select-only reads "
         "one row by its primary key. Simple-update updates a row, reads it and inserts another. TPC-B also updates two "
         'small tables, so its clients wait for each other\'s row locks. "Simple" sends each statement as text, and '
-        '"prepared" uses prepared statements. Rounds this short do not show the cost of checkpoints or compaction.',
+        '"prepared" uses prepared statements. A round may end before the checkpoint or compaction that it causes.',
     ),
     "pgbench-three-nodes": Section(
         "Transactions on three nodes",

@@ -22,6 +22,7 @@ class Sizes(msgspec.Struct, frozen=True):
     shop_orders: int
     tpch_scale: float
     bulk_rows: int
+    write_seconds: int = 2
 
 
 class Environment(msgspec.Struct, frozen=True):
