@@ -276,6 +276,7 @@ _ENCODERS: dict[int, Callable[[Any], bytes]] = {
     650: _encode_address,
     701: _encode_float,
     774: _encode_address,
+    790: _encode_int64,
     829: _encode_address,
     869: _encode_address,
     1042: _encode_bpchar,
@@ -310,7 +311,7 @@ _ENCODERS.update(
 )
 _ENCODERS.update({oid: _multirange_encoder(_ENCODERS[member]) for oid, member in MULTIRANGE_RANGES.items()})
 _ARRAY_ELEMENTS: dict[int, int] = {
-    22: 21, 271: 5069, 651: 650, 775: 774, 1040: 829, 1041: 869,
+    22: 21, 271: 5069, 651: 650, 775: 774, 791: 790, 1040: 829, 1041: 869,
     1000: 16, 1008: 24, 1010: 27, 1001: 17, 1002: 18, 1003: 19, 1005: 21, 1007: 23, 1009: 25, 1014: 1042, 1015: 1043,
     1016: 20, 1021: 700, 1022: 701, 1028: 26, 1115: 1114, 1182: 1082, 1183: 1083, 1185: 1184, 1187: 1186, 1231: 1700,
     1270: 1266, 1561: 1560, 1563: 1562, 2207: 2202, 2210: 2205, 2211: 2206, 2951: 2950, 3221: 3220, 3807: 3802,
@@ -414,7 +415,7 @@ def key_encoder(key_prefix: bytes, columns: Sequence[KeyColumn]) -> KeyEncoder:
     return encode_key
 
 
-_SIGNED = {21: 2, 23: 4, 1082: 4, 20: 8, 1083: 8, 1114: 8, 1184: 8}
+_SIGNED = {21: 2, 23: 4, 1082: 4, 20: 8, 790: 8, 1083: 8, 1114: 8, 1184: 8}
 """Width in bytes, by OID, of the types that are encoded with the sign bit flipped."""
 
 

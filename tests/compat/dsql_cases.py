@@ -154,7 +154,8 @@ REFUSED = [
         Refused(f"CREATE TABLE x (a {name})", "0A000", f"datatype {name} not supported", is_supported)
         for is_supported, names in (
             (True, ("text[]", "integer[]", "inet", "cidr", "macaddr", "int4range", "bit", "pg_lsn", "tsvector")),
-            (False, ("money", "xml", "point")),
+            (True, ("money",)),
+            (False, ("xml", "point")),
         )
         for name in names
     ],

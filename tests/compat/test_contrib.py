@@ -113,7 +113,7 @@ def test_no_member_is_said_not_to_exist() -> None:
                         connection.execute(statement.encode())
                 except psycopg.errors.FeatureNotSupported as error:
                     # Only what is on the lists may be refused, and never an operator or an operator class.
-                    if member[1] in ("operator", "class", "cast") and "money" not in statement:
+                    if member[1] in ("operator", "class", "cast"):
                         wrong[statement] = str(error)
                 except psycopg.Error as error:
                     if error.sqlstate not in ("22004", "42601"):  # NULL is refused, or a list of columns is needed.

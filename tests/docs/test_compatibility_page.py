@@ -134,10 +134,7 @@ REFUSED: dict[str, list[str]] = {
     ],
     "Basic regular expressions (BREs)": ["SELECT 'a' ~ '(?b)a'"],
     "Variable-width lookbehind in regular expressions": ["SELECT 'ab' ~ '(?<=a+)b'"],
-    "The types `xml` and `money`": [
-        "CREATE TABLE x (a xml)",
-        "CREATE TABLE x (a money)",
-    ],
+    "The type `xml`": ["CREATE TABLE x (a xml)"],
     "`COPY` with a server-side file or program": ["COPY page_t TO '/tmp/x'", "COPY page_t FROM PROGRAM 'true'"],
     "`COPY FROM … WHERE`": ["COPY page_t FROM STDIN WHERE a > 1"],
     "Physical replication": ["SELECT pg_create_physical_replication_slot('s')"],

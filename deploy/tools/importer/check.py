@@ -72,6 +72,14 @@ _CATALOG_CHECKS = (
     ),
     (
         Severity.ERROR,
+        "Boreal reads money only in the format of the locale C. If the currency has two decimals, set lc_monetary = "
+        "'C' for the source's role. Otherwise change the columns to numeric.",
+        """SELECT 'lc_monetary = ' || current_setting('lc_monetary') WHERE (-1234.5)::money::text <> '-$1,234.50'
+           AND '{money,money[]}'::regtype[]::oid[] && ARRAY(SELECT atttypid FROM pg_attribute
+               UNION SELECT typbasetype FROM pg_type UNION SELECT rngsubtype FROM pg_range)""",
+    ),
+    (
+        Severity.ERROR,
         "The import needs two free replication slots and two WAL senders. Raise this setting on the source.",
         """SELECT name FROM (VALUES ('max_replication_slots', (SELECT count(*) FROM pg_replication_slots)),
                ('max_wal_senders', (SELECT count(*) FROM pg_stat_replication))) AS used (name, count)

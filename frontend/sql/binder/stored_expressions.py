@@ -230,10 +230,9 @@ def has_changing_text(oid: int) -> bool:
 
 
 _CONCATENATIONS = frozenset({"textanycat(text,anynonarray)", "anytextcat(anynonarray,text)"})
-# Types whose text form depends on DateStyle, TimeZone, IntervalStyle or the catalog. Their I/O conversions are STABLE,
-# not IMMUTABLE.
+# Types whose text form depends on settings or the catalog. Their I/O conversions are STABLE, not IMMUTABLE.
 _SETTING_DEPENDENT = frozenset(
-    {oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL, oids.RECORD}
+    {oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL, oids.MONEY, oids.RECORD}
     | {oids.REGCLASS, oids.REGPROC, oids.REGPROCEDURE, oids.REGOPER, oids.REGOPERATOR, oids.REGTYPE, oids.REGROLE}
     | {oids.REGNAMESPACE, oids.REGCONFIG, oids.REGDICTIONARY, oids.REGCOLLATION}
     | RANGE_TYPES.keys()

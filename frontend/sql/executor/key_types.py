@@ -19,7 +19,7 @@ from frontend.types.casts import CastPath, find_cast
 from frontend.types.collators import collator_of, equality_key, same_order
 from frontend.types.registry import hash_key
 from storage.catalog.objects import SPATIAL_CLASSES, Constraint, KeyPart, Locale, Table
-from storage.catalog.type_oids import CASELESS_TEXT, HSTORE, form_of
+from storage.catalog.type_oids import ALIKE, CASELESS_TEXT, HSTORE, form_of
 from storage.encoding.keys import KeyColumn
 
 Values = tuple[Any, ...]
@@ -80,7 +80,9 @@ def comparable(table: Table, numbers: Sequence[int], values: Values) -> Values:
 
 def types_of(table: Table, numbers: Sequence[int]) -> tuple[int, ...]:
     """Return the type OIDs of the columns, with user-defined types replaced by their storage types."""
-    return tuple([form_of(table.columns[number - 1].type) for number in numbers])
+    forms = [form_of(table.columns[number - 1].type) for number in numbers]
+    # A domain over money has the form bigint, and the cast between the two would scale the value.
+    return tuple([ALIKE[form] if form in (oids.MONEY, oids.MONEYARRAY) else form for form in forms])
 
 
 def in_parent_types(

@@ -54,6 +54,7 @@ _PATTERN_OPERATORS = {"~<~": "<", "~<=~": "<=", "~>~": ">", "~>=~": ">="}
 _PLAIN_TYPES = (
     oids.OID, oids.BOOL, oids.BYTEA, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.UUID, oids.INET,
     oids.BIT, oids.VARBIT, oids.MACADDR, oids.MACADDR8, oids.PG_LSN, oids.XID8, oids.CID, oids.TID, oids.ANYENUM,
+    oids.MONEY,
 )  # fmt: skip
 _PLAIN_GROUPS = [{oids.INT2, oids.INT4, oids.INT8}, {oids.TEXT, oids.NAME}, {oids.XID, oids.INT4}]
 _PLAIN_GROUPS += [{oid} for oid in _PLAIN_TYPES]

@@ -103,7 +103,6 @@ SELECT current_setting('server_version_num')::int >= 160000, current_setting('no
 SELECT current_setting('nope.nope');
 SELECT length(version()) > 10, pg_backend_pid() > 0, txid_current() > 0;
 SELECT has_table_privilege('pg_class', 'select'), has_schema_privilege('public', 'usage'), pg_get_userbyid(10), format_type(1043, 14), to_regtype('int'), pg_table_is_visible('pg_class'::regclass);
--- diverges: a type that is not supported yet
 SELECT 1::money;
 SELECT '192.168.0.1'::inet;
 SELECT B'101';

@@ -45,7 +45,7 @@ def test_oids_fit_signed_integers() -> None:
 
 def test_types_without_a_form_are_refused() -> None:
     with pytest.raises(KeyError):
-        type_oids.type_oid(790, 1)
+        type_oids.type_oid(2278, 1)
 
 
 def test_temporary_oids_are_not_user_types() -> None:

@@ -256,6 +256,7 @@ _PYTHON_ORDERS = (
     "text",
     "xid8",
     "pg_lsn",
+    "money",
     "inet",
     "tid",
 )

@@ -54,6 +54,7 @@ SAMPLES: dict[str, list[str]] = {
     "oidvector": ["1 2"],
     "regtype": ["int4"],
     "pg_lsn": ["1/2"],
+    "money": ["-1234.5"],
 }
 
 
@@ -170,6 +171,7 @@ def test_comparison_of_characters_and_containers(connection: psycopg.Connection[
         "tid": ["(0,1)", "(0,2)", "(1,0)"],
         "pg_lsn": ["0/1", "1/0"],
         "xid8": ["1", "2"],
+        "money": ["-1", "2"],
         "oidvector": ["", "1", "1 2", "2"],
     }  # fmt: skip
     cases: dict[str, list[tuple[Any, ...]]] = {}

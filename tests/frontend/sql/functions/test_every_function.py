@@ -45,6 +45,7 @@ VALUES: dict[str, list[str]] = {
     "oid": ["1259::oid", "10::oid", "23::oid"],
     "xid": ["'5'::xid", "'7'::xid"],
     "xid8": ["'5'::xid8", "'7'::xid8"],
+    "money": ["'1234.56'::money", "'-0.05'::money"],
     "cid": ["'5'::cid"],
     "tid": ["'(1,2)'::tid", "'(1,3)'::tid"],
     "pg_lsn": ["'0/1'::pg_lsn", "'1/0'::pg_lsn"],
