@@ -58,7 +58,10 @@ HSTORE_ASSIGNMENT = "hstore assignment()"
 SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW = "sample limit()", "sample seed()", "sample draw()"
 """The pseudo-functions of TABLESAMPLE, which check its arguments and choose its rows."""
 
-PSEUDO_FUNCTIONS = frozenset({IDENTITY_VALUE, HSTORE_ASSIGNMENT, SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW})
+KEYED_RANGE = "range(anyelement,anyelement,text)"
+"""The constructor of the range types whose bounds carry their sort keys, which needs the catalog."""
+
+PSEUDO_FUNCTIONS = frozenset({IDENTITY_VALUE, KEYED_RANGE, HSTORE_ASSIGNMENT, SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW})
 """The keys of `SCALARS` that are not in pg_proc."""
 
 COLLATION_KEY = "collation_key(anyelement)"

@@ -240,8 +240,8 @@ _MULTIRANGES = {member: oid for oid, member in MULTIRANGE_RANGES.items()}
 
 
 def plain_key(value: Any) -> Any:
-    """Return the comparison key for a bound that is a float, text or bytes."""
-    return float_key(value) if isinstance(value, float) else value
+    """Return the comparison key for a bound that is a float, text, bytes or a `KeyedBound`."""
+    return float_key(value) if isinstance(value, float) else value[0] if type(value) is tuple else value
 
 
 _KEYS: dict[int, Callable[[Any], Any]] = {oids.NUMERIC: numeric_key, 0: plain_key}

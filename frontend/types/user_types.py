@@ -20,6 +20,7 @@ from frontend.types.characters import decode_utf8
 from frontend.types.composites import composite_behavior
 from frontend.types.enums import enum_behavior
 from frontend.types.interface import Decoder, Encoder, TypeBehavior
+from frontend.types.keyed_bounds import keyed_behavior, order_of
 from frontend.types.ranges import RangeType, multirange_behavior, range_behavior, range_type_among
 from storage.catalog.objects import (
     CatalogObject,
@@ -70,6 +71,8 @@ def _behavior(record: UserType, find: Find) -> TypeBehavior:
             return _domain_behavior(record, find(record.type))
         case CompositeType():
             return composite_behavior(record.attributes, find, find(oids.RECORD))
+        case UserRange(has_keyed_bounds=True):
+            return range_behavior(user_range(record), keyed_behavior(order_of(record), find(record.subtype)))
         case UserRange():
             return range_behavior(user_range(record), find(record.subtype))
         case UserMultirange():

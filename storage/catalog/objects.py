@@ -808,7 +808,9 @@ class UserRange(Record, frozen=True, kw_only=True, tag="range"):
         subtype, collation: Type OID and collation of the bounds.
         multirange: OID of the corresponding multirange type, which has its own record.
         operator_class: OID of the operator class that orders the bounds.
-        difference: OID of the SUBTYPE_DIFF function, or 0 for none. Kept for display only.
+        difference: OID of the SUBTYPE_DIFF function, or 0 for none. It is never called.
+        has_keyed_bounds: The bounds carry their sort keys (`frontend.types.keyed_bounds`).
+        locale: The locale of those keys, or None if they are the subtype's own.
     """
 
     schema: int
@@ -817,6 +819,8 @@ class UserRange(Record, frozen=True, kw_only=True, tag="range"):
     operator_class: int
     collation: int = 0
     difference: int = 0
+    has_keyed_bounds: bool = False
+    locale: Locale | None = None
 
 
 class UserMultirange(Record, frozen=True, kw_only=True, tag="multirange"):

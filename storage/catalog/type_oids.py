@@ -32,8 +32,8 @@ TEXT, RECORD, ENUM = 25, 2249, 3500
 PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE, CUBE = range(9000, 9016, 2)
 """Pseudo-OIDs of forms that have no built-in PostgreSQL type. No real type has these OIDs.
 
-They stand for ranges of floats, strings or bytes, multiranges of those, case-insensitive text, hstore, and the
-types of pgvector, ltree and cube.
+They stand for ranges of floats, strings, bytes or keyed bounds, multiranges of those, case-insensitive text, hstore,
+and the types of pgvector, ltree and cube.
 """
 
 # (type OID, array type OID). Positions in this tuple are encoded in OIDs on disk, so only append, up to 48 entries. The
@@ -108,17 +108,14 @@ def type_oid(kept_as: int, number: int) -> int:
     return USER_BIT | _FORMS[ALIKE.get(form, form)] << _FORM_SHIFT | number
 
 
-def range_forms(subtype: int) -> tuple[int, int]:
+def range_forms(subtype: int) -> tuple[int, int] | None:
     """Return the OIDs of the built-in (range, multirange) types that represent ranges over `subtype`.
 
     They are pseudo-OIDs if PostgreSQL has no suitable range type. Pass each to `type_oid` to compute the OID of a new
-    user-defined range or multirange type.
-
-    Raises:
-        KeyError: Ranges of this subtype are not supported.
+    user-defined range or multirange type. None means that the bounds must carry their sort keys.
     """
     form = form_of(subtype)
-    return _RANGE_FORMS[ALIKE.get(form, form)]
+    return _RANGE_FORMS.get(ALIKE.get(form, form))
 
 
 def number_of(oid: int) -> int:

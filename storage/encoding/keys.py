@@ -234,8 +234,10 @@ def encode_cube(value: bytes) -> bytes:
     return key + value[3:4]
 
 
-def _encode_plain(value: float | str | bytes) -> bytes:
-    """Encode a range bound that is a float, a string or bytes."""
+def _encode_plain(value: float | str | bytes | tuple[bytes, ...]) -> bytes:
+    """Encode a range bound that is a float, a string, bytes, or a tuple that starts with its key."""
+    if isinstance(value, tuple):
+        return value[0]
     if isinstance(value, str):
         return _encode_text(value)
     return _encode_float(value) if isinstance(value, float) else _encode_bytea(value)

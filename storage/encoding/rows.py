@@ -64,7 +64,7 @@ class Range(NamedTuple):
 
 
 RANGE_SUBTYPES = {3904: 23, 3906: NUMERIC_OID, 3908: 1114, 3910: 1184, 3912: 1082, 3926: 20, PLAIN_RANGE: 0}
-"""Subtype OID by range type OID. 0 stands for any subtype whose values msgpack decodes unchanged."""
+"""Subtype OID by range type OID. 0 stands for floats, strings, bytes and `frontend.types.keyed_bounds`."""
 MULTIRANGE_RANGES = {
     4451: 3904,
     4532: 3906,
@@ -107,14 +107,19 @@ _SCALAR_RESTORERS: dict[int, Restorer] = {
 def _value_restorer(type_oid: int) -> Restorer | None:
     """Return the function that restores a non-NULL, non-array value from msgpack; None if none is needed."""
     if type_oid in RANGE_SUBTYPES:
-        return _range_restorer(_value_restorer(RANGE_SUBTYPES[type_oid]))
+        return _range_restorer(RANGE_SUBTYPES[type_oid])
     if type_oid in MULTIRANGE_RANGES:
-        member = _range_restorer(_value_restorer(RANGE_SUBTYPES[MULTIRANGE_RANGES[type_oid]]))
+        member = _range_restorer(RANGE_SUBTYPES[MULTIRANGE_RANGES[type_oid]])
         return lambda value: tuple([member(item) for item in value])
     return _SCALAR_RESTORERS.get(type_oid)
 
 
-def _range_restorer(bound: Restorer | None) -> Restorer:
+def _restore_plain_bound(value: Any) -> Any:
+    return tuple(value) if type(value) is list else value
+
+
+def _range_restorer(subtype: int) -> Restorer:
+    bound = _value_restorer(subtype) if subtype else _restore_plain_bound
     if bound is None:
         return Range._make
 

@@ -16,9 +16,14 @@ from typing import Any
 
 import psycopg
 import pytest
+from msgspec import msgpack
 from psycopg import errors
+from psycopg.types.range import Range, RangeInfo, register_range
 
+from frontend.errors import SqlError
+from frontend.types.keyed_bounds import bound_maker
 from frontend.types.trigrams import ascii_only, indexed_trigrams, similar_prefixes, similar_trigrams, trigrams
+from storage.catalog.objects import Locale
 from tests.compat.differential import differences
 from tests.oracle import Oracle, client, icu_oracle, needs_icu
 from tests.server import Server
@@ -66,6 +71,32 @@ def test_text_is_ordered_linguistically(connection: Connection, name: str) -> No
     assert column(connection, f"SELECT array_agg(DISTINCT {name}) FROM words") == [ORDERED]
     assert column(connection, f"SELECT max({name}) FROM words WHERE {name} < 'b'") == ["Apple"]
     assert column(connection, f"SELECT rank() OVER (ORDER BY {name}) FROM words ORDER BY k") == [*range(1, 13)]
+
+
+def test_ranges_over_text_follow_their_collation(connection: Connection) -> None:
+    with connection.transaction(force_rollback=True):
+        connection.execute(
+            "CREATE TYPE span AS RANGE (subtype = text);"
+            "CREATE TYPE loose AS RANGE (subtype = varchar, collation = caseless);"
+            "CREATE TYPE bytewise AS RANGE (subtype = text, subtype_opclass = text_pattern_ops);"
+            "CREATE TABLE spans (s span PRIMARY KEY); INSERT INTO spans SELECT span(k, NULL) FROM words"
+        )
+        assert column(connection, "SELECT lower(s) FROM spans ORDER BY s") == ORDERED
+        assert column(connection, "SELECT k FROM words WHERE k <@ '[a,F]'::span ORDER BY k") == ORDERED[3:8]
+        assert column(connection, "SELECT '{[B,c),[a,B)}'::span_multirange::text") == ["{[a,c)}"]
+        assert column(connection, "SELECT loose('a', 'B') = '[A,b)' AND bytewise('B', 'a') @> 'Z'::text") == [True]
+        info = RangeInfo.fetch(connection, "span")
+        assert info is not None
+        register_range(info, connection)
+        with connection.cursor().copy("COPY spans FROM STDIN (FORMAT binary)") as copy:
+            copy.write_row([b"\x02\0\0\0\x01a\0\0\0\x01B"])
+        found = connection.execute("SELECT s FROM spans WHERE s = %s", [Range("a", "B")], binary=True)
+        assert found.fetchall() == [(Range("a", "B"),)]
+
+
+def test_range_bounds_need_their_version_of_icu() -> None:
+    with pytest.raises(SqlError, match="collation version mismatch"):
+        bound_maker(msgpack.encode((25, Locale(icu="en", version="1.0"))))
 
 
 def test_c_is_the_order_of_the_bytes(connection: Connection) -> None:

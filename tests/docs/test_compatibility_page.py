@@ -64,8 +64,8 @@ REFUSED: dict[str, list[str]] = {
         "COMMENT ON COLUMN pg_am.oid IS 'x'",
         "REINDEX TABLE pg_am",
     ],
-    "Range types over text with a collation other than `C`": [
-        "CREATE TYPE x AS RANGE (subtype = text, collation = unicode)"
+    "Range types over rows, `jsonb`, `hstore`, text search types and vectors": [
+        f"CREATE TYPE x AS RANGE (subtype = {name})" for name in ("page_t", "jsonb", "tsvector")
     ],
     "Event triggers": ["CREATE EVENT TRIGGER x ON ddl_command_start EXECUTE FUNCTION f()"],
     "Functions in languages other than SQL and PL/pgSQL, and [a few features of routines](routines.md#not-supported)": [

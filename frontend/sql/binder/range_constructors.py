@@ -12,11 +12,12 @@ from msgspec.structs import replace
 
 from frontend.builtin.lookup import functions_named, searched_schemas
 from frontend.builtin.procs import Proc, proc_by_signature
+from frontend.builtin.registry import KEYED_RANGE
 from frontend.sql.binder.coercion import can_coerce, coerce
 from frontend.sql.binder.operations import call
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
-from frontend.sql.plan import logical
+from frontend.sql.plan import logical, nodes
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import UserMultirange, UserRange, is_temporary
@@ -92,4 +93,6 @@ def construct(
         converted = [gathered]
     proc = proc_by_signature(signature)
     assert proc is not None
-    return call(binding, proc, oid, converted, position=position)
+    made, record = call(binding, proc, oid, converted, position=position), binding.catalog.user_type(oid)
+    is_keyed = isinstance(record, UserRange) and record.has_keyed_bounds
+    return nodes.replace(made, signature=KEYED_RANGE) if is_keyed else made

@@ -26,10 +26,9 @@ from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.executor.spatial import window_for
 from frontend.sql.plan import logical
 from frontend.transaction.transaction import EXCLUSIVE, Transaction
-from frontend.types.ranges import RANGE_TYPES
+from frontend.types.ranges import is_range
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import SPATIAL_CLASSES
-from storage.catalog.type_oids import form_of
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
 from storage.optimizations import ENABLED
@@ -61,7 +60,7 @@ class Exclusion:
             ENABLED.exclusion_neighbors
             and len(others) < 2
             and not any(part.operator_class in SPATIAL_CLASSES for part in self._index.key)
-            and all(name == "<>" or (name == "&&" and form_of(kind) in RANGE_TYPES) for name, kind in others)
+            and all(name == "<>" or (name == "&&" and is_range(kind)) for name, kind in others)
         )
         self._key_of, self._conflict = _compiled(target, bound)
 

@@ -315,6 +315,8 @@ class Removal:
         if item.kind in ("member", "function"):
             function = item.oid if item.kind == "member" else item.part
             yield from self._triggers(item, lambda _, trigger: trigger.function == function)
+            ranges = [each for each in self._mentioning(item) if isinstance(each, UserRange)]
+            yield from [DropTarget.of(each) for each in ranges if each.difference == function]
         elif item.kind == "column":
             yield from self._triggers(item, lambda oid, each: oid == item.oid and item.part in each.columns_used)
         if item.kind in ("member", "extension"):

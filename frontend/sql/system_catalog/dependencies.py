@@ -89,8 +89,9 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                         yield (CLASS_OID, item.relation, attribute.number, TYPE_OID, attribute.type, 0, "n")
             if isinstance(item, UserMultirange):
                 yield (TYPE_OID, item.oid, 0, TYPE_OID, item.range, 0, "i")
-            if isinstance(item, UserRange) and is_user_type(item.subtype):
-                yield (TYPE_OID, item.oid, 0, TYPE_OID, item.subtype, 0, "n")
+            if isinstance(item, UserRange):
+                used = (TYPE_OID, item.subtype), (PROC_OID, item.difference), (COLLATION_OID, item.collation)
+                yield from [(TYPE_OID, item.oid, 0, kind, oid, 0, "n") for kind, oid in used if oid >= FIRST_USER_OID]
             if isinstance(item, Domain):
                 if is_user_type(item.type):
                     yield (TYPE_OID, item.oid, 0, TYPE_OID, item.type, 0, "n")

@@ -63,7 +63,7 @@ OID_FIELDS: Final = frozenset(
         "index", "indexes", "multirange", "oid", "owned_by_table", "parent", "range", "referenced_by", "relation",
         "relations", "replica_index", "schema", "sequence", "subtype", "table", "type",
         "collation", "mappings", "state_types", "support", "disabled_constraints", "function", "constraint_uses",
-        "children", "inherits",
+        "children", "inherits", "difference",
     }
 )  # fmt: skip
 """Fields of catalog records (and nested records) that hold OIDs of objects in the same database.

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from frontend.access.privileges import not_owner
-from frontend.builtin.lookup import functions_named, written_name
+from frontend.builtin.installed_extensions import installed_functions
+from frontend.builtin.lookup import functions_named, is_routine, written_name
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.types import Types
@@ -71,6 +72,13 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
             "42809", f"function {shown} is not an aggregate" if kind == "aggregate" else f"{shown} is not a {kind}"
         )
     return found[0]
+
+
+def rely_on_function(environment: DdlEnvironment, oid: int) -> None:
+    """Make a concurrent DROP of a function, or of its extension, conflict with this transaction."""
+    draft = environment.draft
+    draft.rely_on(*[owner.oid for owner, proc in installed_functions(draft.catalog) if proc.oid == oid])
+    draft.rely_on(*filter(is_routine, [oid]))
 
 
 def require_routine(environment: DdlEnvironment, kind: str, signature: ast.FunctionSignature, command: str) -> Routine:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from frontend.access.privileges import denied
 from frontend.builtin import catalog_rows
-from frontend.builtin.procs import procs_by_name
+from frontend.builtin.lookup import functions_named
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import names
+from frontend.sql.ddl.arguments.routine_names import rely_on_function, shown_signature
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.table_parts.columns import require_usage, resolve_collation
 from frontend.sql.ddl.types.user_types import require_free_name
+from frontend.sql.executor.key_types import has_ordered_keys
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import TypeName
 from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operator_class
@@ -20,8 +23,12 @@ from frontend.types.characters import truncate_name
 from frontend.types.collations import key_locale
 from storage.catalog import type_oids
 from storage.catalog.objects import Schema, UserMultirange, UserRange
+from storage.encoding.keys import is_indexable
 
 _OPTIONS = ("subtype", "subtype_opclass", "collation", "canonical", "subtype_diff", "multirange_type_name")
+_BYTEWISE_CLASSES = ("text_pattern_ops", "varchar_pattern_ops")
+_JSONB_FORMS = (oids.JSONB, 3807)
+"""jsonb and its array, whose index keys ignore the collation by which their strings are compared."""
 
 
 @executes(ast.CreateRange)
@@ -44,8 +51,8 @@ def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
     if collation is not None and not types.fact(subtype).collation:
         raise SqlError("42809", "range collation specified but subtype does not support collation")
     collation_oid = resolve_collation(environment, subtype, [] if collation is None else collation.names)
-    if key_locale(environment.draft.catalog, collation_oid, subtype) is not None:
-        raise unsupported("a range type with a collation other than C", hint='Add the option COLLATION = "C".')
+    is_bytewise = "subtype_opclass" in options and options["subtype_opclass"].names[-1] in _BYTEWISE_CLASSES
+    locale = None if is_bytewise else key_locale(draft.catalog, collation_oid, subtype)
     if "canonical" in options:
         raise SqlError(
             "42P17",
@@ -55,11 +62,12 @@ def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
                 "TYPE."
             ),
         )
-    difference = _difference(types, subtype, options.get("subtype_diff"))
-    try:
-        range_form, multirange_form = type_oids.range_forms(subtype)
-    except KeyError:
-        raise unsupported(f"a range over type {types.name(subtype)}") from None
+    difference = _difference(environment, subtype, options.get("subtype_diff"))
+    forms = None if locale else type_oids.range_forms(subtype)
+    has_keys = is_indexable(subtype) and has_ordered_keys(subtype) and type_oids.form_of(subtype) not in _JSONB_FORMS
+    if not (forms or has_keys):
+        raise unsupported(f"a range over type {types.name(subtype)}")
+    range_form, multirange_form = forms or (type_oids.PLAIN_RANGE, type_oids.PLAIN_MULTIRANGE)
     multirange_schema, multirange_name = _multirange_name(environment, schema, name.name, options)
     oid, multirange = draft.new_type_oid(range_form), draft.new_type_oid(multirange_form)
     owner = names.current_role_oid(environment)
@@ -68,7 +76,7 @@ def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
         UserRange(
             oid=oid, name=name.name, schema=schema.oid, owner=owner, acl=acl, subtype=subtype, multirange=multirange,
             operator_class=operator_class, difference=difference,
-            collation=collation_oid,
+            collation=collation_oid, has_keyed_bounds=forms is None, locale=locale,
         ),
         UserMultirange(
             oid=multirange, name=multirange_name, schema=multirange_schema.oid, owner=owner, acl=acl, range=oid,
@@ -102,34 +110,35 @@ def _operator_class(types: Types, subtype: int, named: TypeName | None) -> int:
     name = named.names[-1]
     for oid, method, class_name, _, _, _, input_type, is_default, _ in catalog_rows.builtin_rows("pg_opclass"):
         if method == ACCESS_METHODS["btree"] and class_name == name:
-            if not is_binary_coercible(subtype, input_type):
+            if not is_binary_coercible(types.base(subtype)[0], input_type):
                 raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(subtype)}')
             is_own = is_default and oid == default_operator_class(types.plain(subtype))
-            if not is_own and name not in (
-                "text_pattern_ops",
-                "varchar_ops",
-            ):  # These two classes sort text in the same order that Boreal always uses.
+            is_text = type_oids.form_of(subtype) in (oids.TEXT, oids.VARCHAR)
+            if not is_own and not (is_text and name in (*_BYTEWISE_CLASSES, "varchar_ops")):
                 raise unsupported(f"operator class {name} for a range type")
             return int(oid)
     raise SqlError("42704", f'operator class "{name}" does not exist for access method "btree"')
 
 
-def _difference(types: Types, subtype: int, named: TypeName | None) -> int:
+def _difference(environment: DdlEnvironment, subtype: int, named: TypeName | None) -> int:
     """Return the OID of the SUBTYPE_DIFF function, or 0 if none is given.
 
     The function is only stored and shown. PostgreSQL uses it for index types that Boreal does not have.
     """
     if named is None:
         return 0
-    shown = types.name(subtype)
-    proc = next((proc for proc in procs_by_name(named.names[-1]) if proc.argument_types == (subtype, subtype)), None)
+    procs = functions_named(environment.draft.catalog, environment.context.search_path, named.names)
+    proc = next((proc for proc in procs if proc.argument_types == (subtype, subtype) and proc.kind != "p"), None)
+    signature = shown_signature(environment, named.names, (subtype, subtype))
     if proc is None:
-        raise SqlError("42883", f"function {'.'.join(named.names)}({shown}, {shown}) does not exist")
-    signature = f"{proc.name}({shown}, {shown})"
+        raise SqlError("42883", f"function {signature} does not exist")
     if proc.result_type != oids.FLOAT8:
         raise SqlError("42P17", f"range subtype diff function {signature} must return type double precision")
     if proc.volatility != "i":
         raise SqlError("42P17", f"range subtype diff function {signature} must be immutable")
+    if not environment.context.principal.may_execute(proc.oid):
+        raise denied("function", named.names[-1])
+    rely_on_function(environment, proc.oid)
     return proc.oid
 
 

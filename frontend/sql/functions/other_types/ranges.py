@@ -13,12 +13,15 @@ from decimal import Decimal
 from typing import Any
 
 from frontend.builtin.procs import type_name
-from frontend.builtin.registry import aggregate, scalar, set_returning, unchanged
+from frontend.builtin.registry import KEYED_RANGE, aggregate, scalar, set_returning, unchanged
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
 from frontend.sql.functions.numeric.numeric_operators import numeric_subtract
+from frontend.types.keyed_bounds import bound_maker, order_of, value_of
 from frontend.types.ranges import BRACKETS, EMPTY, RANGE_TYPES, Multirange, RangeType, range_type_among
 from frontend.types.zones import MICROSECONDS_PER_SECOND
+from storage.catalog.objects import UserRange
 from storage.encoding.rows import Range
 
 Either = Range | Multirange
@@ -59,6 +62,15 @@ def construct(kind: RangeType, lower: Any, upper: Any, *bounds: str | None) -> R
     return kind.make(lower, upper, brackets)
 
 
+@scalar(KEYED_RANGE, context=True, typed="result")
+def construct_keyed(context: Context, *arguments: Any, argument_types: Types, result_type: int) -> Range:
+    record = context.catalog.user_type(result_type)
+    if not isinstance(record, UserRange):
+        raise SqlError("42704", f"type with OID {result_type} does not exist")
+    low, high = [None if value is None else bound_maker(order_of(record))(value) for value in arguments[:2]]
+    return construct(range_type_among((result_type,)), low, high, *arguments[2:])
+
+
 def _multirange_of_array(kind: RangeType, array: list[Any]) -> Multirange:
     if array and isinstance(array[0], list):
         raise SqlError("21000", "multiranges cannot be constructed from multidimensional arrays")
@@ -93,12 +105,12 @@ def is_empty(value: Either) -> bool:
 
 @scalar("lower(anyrange)", "lower(anymultirange)")
 def lower(value: Either) -> Any:
-    return _hull(value).lower
+    return value_of(_hull(value).lower)
 
 
 @scalar("upper(anyrange)", "upper(anymultirange)")
 def upper(value: Either) -> Any:
-    return _hull(value).upper
+    return value_of(_hull(value).upper)
 
 
 @scalar("lower_inc(anyrange)", "lower_inc(anymultirange)")
@@ -203,6 +215,9 @@ for _name, _test in {
 
 def contains_value(kind: RangeType, whole: Either, value: Any) -> bool:
     """Implement `@>` for an element: check whether `whole` contains a value of the subtype."""
+    if not kind.subtype and (members := _members(whole)):
+        bound = members[0].lower or members[0].upper
+        value = bound_maker(bound[1])(value) if type(bound) is tuple else value
     if isinstance(whole, Range):
         return kind.has(whole, value)
     place = bisect_right(whole, (0, value if kind.key is None else kind.key(value), False), key=kind.lower_cut)
