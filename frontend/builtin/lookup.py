@@ -17,7 +17,7 @@ from storage.catalog import objects
 from storage.catalog.catalog import Catalog
 from storage.catalog.dependencies import RecordingCatalog
 from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, Schema, Table, UserType, View, is_temporary
-from storage.catalog.references import SEPARATOR, references_of, used_oids, written_text
+from storage.catalog.references import SEPARATOR, USES_CASTS, references_of, used_oids, written_text
 from storage.catalog.type_oids import element_of, is_user_type
 
 _VARIADIC_ELEMENTS = {2276: 2276, 2277: 2283, 5078: 5077}
@@ -229,7 +229,7 @@ def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
         return False
 
     def calls(text: str) -> bool:
-        if _CALLS_INDIRECTLY.search(text):
+        if _CALLS_INDIRECTLY.search(text) or USES_CASTS in text:
             return True
         if SEPARATOR in text:
             return any(isinstance(catalog.objects.get(oid), Routine) for oid in used_oids(references_of(text)))

@@ -442,7 +442,7 @@ class Translator:
 
     def _Cast(self, node: logical.Cast) -> Value:
         source, target = (FAMILIES.get(item.type, item.type) for item in (node.operand, node))
-        require((source, target) in signatures.CASTS, "that cast")
+        require((source, target) in signatures.CASTS and not node.path.is_defined, "that cast")
         require(self._is_utc or oids.TIMESTAMPTZ not in (source, target), "a time zone other than UTC")
         return signatures.CASTS[source, target](self._site(node, ()), self._value(node.operand))
 

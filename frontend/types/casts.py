@@ -33,7 +33,7 @@ from frontend.types.pg_type import pg_type_rows
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import sql_name, type_by_oid
 from frontend.types.user_types import checked_in_domain
-from storage.catalog.type_oids import form_of, holds_labels, is_user_type
+from storage.catalog.type_oids import CITEXT_OID, form_of, holds_labels, is_user_type
 
 CastContext = Literal["implicit", "assignment", "explicit", "i", "a", "e"]
 _RANK = {"implicit": 0, "assignment": 1, "explicit": 2, "i": 0, "a": 1, "e": 2}
@@ -47,6 +47,21 @@ _UNSIGNED = frozenset({oids.OID, oids.XID, oids.CID}) | frozenset(
     oid for oid in oids.INTEGER_LIKE_TYPES if oid not in (oids.INT2, oids.INT4, oids.INT8)
 )
 
+_STORED_AS_TEXT = oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.JSON, oids.REFCURSOR, CITEXT_OID
+_STORED_AS_BIGINT = oids.INT8, oids.MONEY, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ
+METHODS_WITHOUT_FUNCTION: dict[tuple[int, int], Literal["binary", "io"]] = {
+    **{(source, target): "io" for source in _STORED_AS_TEXT for target in _STORED_AS_TEXT},
+    **{(source, target): "binary" for source in _STORED_AS_BIGINT for target in (oids.INT8, oids.MONEY)},
+    (oids.DATE, oids.INT4): "binary",
+}
+"""The (source, target) types that a cast WITHOUT FUNCTION may have, and how it gives only valid values."""
+
+FOR_EACH_ELEMENT = " for each element"
+"""Ends the signature of a call that applies a cast's routine to the elements of its first argument.
+
+The call's two `columns` have the types of the routine's first argument and of its result.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class CastPath:
@@ -56,6 +71,9 @@ class CastPath:
         context: The least explicit context in which the cast is allowed: i (implicit), a (assignment) or e (explicit).
         signature: The signature of the cast function, if `method` is "function".
         element: The cast for the elements, if `method` is "array".
+        is_defined: The cast comes from CREATE CAST.
+        function: The pg_proc OID of such a cast's function, or 0. In a plan, the function's call is the operand of a
+            binary cast, so that privilege checks and the planner treat it like any other call.
     """
 
     source: int
@@ -64,6 +82,8 @@ class CastPath:
     context: str
     signature: str | None = None
     element: CastPath | None = None
+    is_defined: bool = False
+    function: int = 0
 
     @property
     def cost(self) -> Cost | None:
@@ -131,6 +151,15 @@ def find_cast(source: int, target: int, context: CastContext) -> CastPath | None
     if path is not None and _RANK[path.context] <= _RANK[context]:
         return path
     return None
+
+
+def cast_elements(function: Callable[..., Any], array: list[Any], *others: Any) -> list[Any]:
+    """Return an array of `function(element, *others)`. Unlike `map_elements`, this also passes NULL elements."""
+    result = map_elements(unchanged, array)
+    result[:] = [
+        cast_elements(function, each, *others) if isinstance(each, list) else function(each, *others) for each in array
+    ]
+    return result
 
 
 @cache

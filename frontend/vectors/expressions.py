@@ -29,7 +29,7 @@ def compile_index(catalog: Catalog, table: Table, index: Index) -> VectorOf | No
     try:
         for text in filter(None, (index.key[0].expression, index.predicate)):
             node = stored_expression(catalog, text)
-            called = bind_expression(node, catalog, STORED_PATH, context, "index expression", table=table)
+            called = bind_expression(node, catalog, STORED_PATH, context, "index expression", table=table, stored=text)
             check_functions(context, called.functions)  # The rows that a search finds would reveal their results.
         values_of = row_values(table, [bound.key], context)
         is_covered = None if predicate is None else row_test(table, [predicate], context)

@@ -11,6 +11,7 @@ catalog with one scan.
       │                (one OID space and one namespace, like pg_class)
       ├─ types         oid → UserType: EnumType | Domain | CompositeType | UserRange | UserMultirange | InstalledType
       ├─ members       oid → SchemaMember, such as a Routine or Collation
+      ├─ casts         (source type, target type) → UserCast
       ├─ roles         oid → Role
       ├─ publications  oid → Publication
       ├─ extensions    name → Extension
@@ -47,6 +48,7 @@ from storage.catalog.objects import (
     SchemaMember,
     Table,
     TableAttachment,
+    UserCast,
     UserType,
     View,
     is_temporary,
@@ -81,7 +83,7 @@ class Catalog:
     __slots__ = (
         "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name",
         "_database_by_name", "_derived", "_indexes", "_members", "_protected", "database_oid", "extensions",
-        "objects", "temporary_schema", "version",
+        "casts", "objects", "temporary_schema", "version",
     )  # fmt: skip
 
     def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:
@@ -96,6 +98,7 @@ class Catalog:
         self._by_name: Mapping[tuple[int, str], Relation] = {}
         self._type_by_name: Mapping[tuple[int, str], UserType] = {}
         self._members: dict[builtins.type, Mapping[tuple[int, str], list[Any]]] = {}
+        self.casts: Mapping[tuple[int, int], UserCast] = {}
         self._row_types: Mapping[int, Table | View] = {}
         self._derived: dict[Callable[[Catalog], Any], Any] = {}
         self._indexes: dict[KeysOf, KeyIndex] = {}  # shared with the catalogs that `replace` makes
@@ -151,7 +154,7 @@ class Catalog:
         *,
         is_historical: bool,
     ) -> Catalog:
-        """Return this catalog of an older snapshot with the routines and views of `current`, under the same version.
+        """Return this older snapshot's catalog with the routines, casts and views of `current`, at the same version.
 
         Names find only the current routines. A dropped one remains for the old definitions that have its OID.
 
@@ -167,12 +170,14 @@ class Catalog:
             pairs = (self, current), (current, self)
             names = {each.name for a, b in pairs for each in a.all_members(Routine) if b.objects.get(each.oid) != each}
             objects = resolve_calls(self, names)
+            for former in self.casts.values():
+                del objects[former.oid]
             for oid, now in sorted(current.objects.items(), key=lambda pair: not isinstance(pair[1], Schema)):
                 then = objects.get(oid)
                 if isinstance(now, Schema) and then is None:  # It may hold routines, whatever had its name before.
                     is_taken = self.schema(now.name) is not None
                     objects[oid] = msgspec.structs.replace(now, name=f"pg_{oid}") if is_taken else now
-                elif isinstance(now, Routine) and now.schema in objects:
+                elif isinstance(now, UserCast) or (isinstance(now, Routine) and now.schema in objects):
                     objects[oid] = now
                 elif isinstance(now, View) and isinstance(then, View) and now is not then:
                     objects[oid] = _protected_view(then, now, is_historical)
@@ -389,6 +394,8 @@ def _lookup_keys(item: CatalogObject) -> list[tuple[str, Hashable]]:
             return [("_by_name", (item.schema, item.name))]
         case Schema():
             return [("_schema_by_name", name) for name in (item.name, *["pg_temp"] * is_temporary(item.oid))]
+        case UserCast():
+            return [("casts", (item.source_type, item.target_type))]
         case Role():
             return [("_role_by_name", item.name)]
         case Database():

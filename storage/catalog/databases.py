@@ -30,6 +30,7 @@ from storage.catalog.objects import (
     Role,
     Schema,
     Table,
+    UserCast,
 )
 
 _SHARED: Final = 0
@@ -125,7 +126,7 @@ class Catalogs:
         """Return the database OID or `_SHARED` for a new or changed object; None if its schema is gone."""
         if isinstance(item, Role | Database):
             return _SHARED
-        if isinstance(item, Schema | Publication | Extension):
+        if isinstance(item, Schema | Publication | Extension | UserCast):
             return item.database
         schema = changed.get(item.schema)
         return schema.database if isinstance(schema, Schema) else self._home_before(item.schema)

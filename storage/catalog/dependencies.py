@@ -8,7 +8,8 @@ lists one of the catalog's maps depends on all of it, and code that reads any ot
 caller has to know what it depends on, so a new feature cannot forget a dependency.
 
 Values refer to collations and text search objects that planning need not look up. A plan therefore also depends on all
-such objects that exist, and on the extensions. Compiled code looks up the definition of a value's type when it runs.
+such objects that exist, and on the extensions and casts. Compiled code looks up the definition of a value's type when
+it runs.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class CatalogDependencies:
         self._types, self._members = catalog._type_by_name, catalog._members
         self.by_oid: dict[int, Any] = {}
         self.lookups: dict[str, dict[Any, Any]] = {"objects": self.by_oid}
-        self.listed: dict[str, object] = {"extensions": catalog.extensions}
+        self.listed: dict[str, object] = {"extensions": catalog.extensions, "casts": catalog.casts}
         self.calls: dict[tuple[Callable[..., object], tuple[Hashable, ...]], object] = {}
         self.names: set[tuple[str, ...]] = set()
         self.is_everything = False
@@ -97,6 +98,7 @@ class RecordingCatalog(Catalog):
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog, self.database_oid, self.extensions = catalog, catalog.database_oid, catalog.extensions
+        self.casts = catalog.casts
         self.dependencies = dependencies = CatalogDependencies(catalog)
         self.objects = _Recording("objects", catalog.objects, dependencies)
 

@@ -830,6 +830,21 @@ class UserMultirange(Record, frozen=True, kw_only=True, tag="multirange"):
     range: int
 
 
+class UserCast(Record, frozen=True, kw_only=True, tag="cast"):
+    """A cast from CREATE CAST. Its `name` is empty, and the owners of its types take the place of its owner.
+
+    Attributes:
+        function, context, method: As in pg_cast.
+    """
+
+    database: int
+    source_type: int
+    target_type: int
+    function: int
+    context: str
+    method: str
+
+
 class ExtensionType(Record, frozen=True, kw_only=True, tag="extension type"):
     """A type that is installed and dropped with an extension.
 
@@ -1017,7 +1032,9 @@ TextSearchObject = TextSearchDictionary | TextSearchConfiguration
 
 Member = Routine | Collation | TextSearchObject | ExtendedStatistics
 Relation = Table | View | Index | Sequence
-CatalogObject = Schema | Relation | MaterializedView | Role | Database | Publication | UserType | Extension | Member
+CatalogObject = (
+    Schema | Relation | MaterializedView | Role | Database | Publication | UserType | Extension | Member | UserCast
+)
 
 
 class Traits(NamedTuple):
@@ -1031,7 +1048,7 @@ class Traits(NamedTuple):
     """
 
     system_catalog: str
-    family: Literal["relation", "type", "member", "schema", "extension", "publication", "shared"]
+    family: Literal["relation", "type", "member", "schema", "extension", "publication", "cast", "shared"]
     acl_kind: Literal["table", "sequence", "schema", "database", "function", "type"] = "table"
     record_format: int = 0
 
@@ -1040,6 +1057,7 @@ TRAITS: dict[type[Record], Traits] = {
     **dict.fromkeys((Table, MaterializedView, View, Index), Traits("pg_class", "relation")),
     **dict.fromkeys(get_args(UserType), Traits("pg_type", "type", "type")),
     Sequence: Traits("pg_class", "relation", "sequence"),
+    UserCast: Traits("pg_cast", "cast"),
     Routine: Traits("pg_proc", "member", "function"),
     Collation: Traits("pg_collation", "member"),
     TextSearchDictionary: Traits("pg_ts_dict", "member"),

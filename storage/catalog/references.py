@@ -35,6 +35,9 @@ from storage.catalog.objects import (
 SEPARATOR = "\0"
 """Ends the SQL text, which cannot contain this character."""
 
+USES_CASTS = " /* casts */"
+"""Ends a new text that needs the database's user-defined casts, until its DDL statement adds the references."""
+
 
 class _Reference(msgspec.Struct, frozen=True, array_like=True, tag_field="reference"):
     """The meaning of the syntax node whose 1-based character position in the text is `position`."""
@@ -110,7 +113,17 @@ class ValueReference(_Reference, frozen=True, tag="value"):
     value: Any
 
 
-Reference = ObjectReference | ColumnReference | ItemReference | ConstraintReference | ValueReference
+class CastReference(_Reference, frozen=True, tag="cast"):
+    """A copy of a `UserCast` that the definition applies anywhere. The definition is bound with no other such casts."""
+
+    source_type: int
+    target_type: int
+    function: int
+    context: str
+    method: str
+
+
+Reference = ObjectReference | ColumnReference | ItemReference | ConstraintReference | ValueReference | CastReference
 
 _decoder = msgspec.json.Decoder(tuple[Reference, ...])
 
@@ -135,6 +148,8 @@ def references_of(stored: str) -> tuple[Reference, ...]:
 def used_oids(references: Sequence[Reference]) -> set[int]:
     """Return the OIDs of the objects that a definition depends on. Those of types may be array and row types."""
     named = {each.oid for each in references if isinstance(each, ObjectReference) and each.kind != "row"}
+    for cast in [each for each in references if isinstance(each, CastReference)]:
+        named |= {cast.function, cast.target_type if cast.target_type >= FIRST_USER_OID else 0} - {0}
     return named | {each.value for each in references if isinstance(each, ValueReference) and type(each.value) is int}
 
 

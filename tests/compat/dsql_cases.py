@@ -78,6 +78,7 @@ REFUSED = [
     *_statement("CompositeType", "CREATE TYPE x AS (a int)"),
     *_statement("Define", 'CREATE COLLATION x FROM "C"'),
     *_statement("AlterCollation", 'ALTER COLLATION "C" REFRESH VERSION'),
+    *_statement("CreateCast", "CREATE CAST (date AS uuid) WITH INOUT"),
     *_statement("CreateRange", "CREATE TYPE x AS RANGE (subtype = int)"),
     *_statement("CreatePublication", "CREATE PUBLICATION p FOR ALL TABLES"),
     *_statement("Createdb", "CREATE DATABASE x"),

@@ -67,6 +67,14 @@ CREATE DOMAIN positive AS int DEFAULT 5 NOT NULL CONSTRAINT above CHECK (VALUE >
 CREATE DOMAIN gentle AS mood CONSTRAINT not_bad CHECK (VALUE <> 'bad'::mood);
 CREATE TYPE place AS (street text COLLATE "C", number positive, felt mood);
 CREATE TYPE floatrange AS RANGE (subtype = float8, subtype_diff = float8mi);
+CREATE FUNCTION gap(interval, interval) RETURNS float8 IMMUTABLE LANGUAGE sql AS 'SELECT 1';
+CREATE TYPE waits AS RANGE (subtype = interval, subtype_diff = gap);
+CREATE FUNCTION worth(mood) RETURNS money IMMUTABLE LANGUAGE sql AS 'SELECT 1';
+CREATE CAST (mood AS money) WITH FUNCTION worth AS ASSIGNMENT;
+CREATE CAST (varchar AS mood) WITH INOUT AS IMPLICIT;
+COMMENT ON CAST (varchar AS mood) IS 'for the ORM';
+CREATE TABLE fees (m mood CHECK (m::money > '0'), fee money DEFAULT '1000', w waits);
+INSERT INTO fees (w) VALUES ('[1 day,)');
 CREATE TYPE moods AS RANGE (subtype = mood, multirange_type_name = many_moods);
 CREATE TABLE span (f floatrange DEFAULT floatrange(1, 2), m floatmultirange, w moods, w2 many_moods, \
 CHECK (f && floatrange(0, NULL)));

@@ -75,12 +75,10 @@ REFUSED: dict[str, list[str]] = {
         "CREATE AGGREGATE page_a (int ORDER BY int) (SFUNC = int4pl, STYPE = int)",
         "DO $$ BEGIN COPY page_t TO STDOUT; END $$",
     ],
-    "User-defined operators, operator classes and casts": [
+    "User-defined operators and operator classes": [
         "CREATE OPERATOR CLASS page_ops FOR TYPE int USING btree AS OPERATOR 1 <",
         "DROP OPERATOR + (int, int)",
-        "DROP CAST (int AS int8)",
         "CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int)",
-        "CREATE CAST (int AS text) WITH INOUT",
     ],
     "Foreign tables": ["CREATE FOREIGN TABLE x (a int) SERVER s"],
     "Tablespaces": ["CREATE TABLESPACE x LOCATION '/tmp'"],

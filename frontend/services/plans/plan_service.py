@@ -399,7 +399,7 @@ class PlanService:
         parameter_types: Sequence[int],
         *,
         lifted: bool,
-        stored: bool = False,
+        stored: str = "",
         runs: bool = True,
         variables: Variables | None = None,
         nesting: Nesting | None = None,
@@ -533,9 +533,9 @@ class PlanService:
                 self.prepared_plans.put((key, scope), found, plan_bytes(found, values.template))
         return found
 
-    def plan_stored(self, context: PlanningContext, node: ast.Statement) -> PlannedStatement:
-        """Plan a query stored in the catalog, whose names are schema-qualified."""
-        return self._plan(context, node, (), lifted=False, stored=True)
+    def plan_stored(self, context: PlanningContext, node: ast.Statement, stored: str) -> PlannedStatement:
+        """Plan the tree of the definition `stored`, whose names are schema-qualified."""
+        return self._plan(context, node, (), lifted=False, stored=stored)
 
     def resolve_relation(self, context: PlanningContext, name: ast.RelationName) -> Relation:
         """Resolve the relation name in a utility command to a user relation, using the search path.

@@ -151,13 +151,13 @@ class SessionEnvironment:
             first,
         )
 
-    def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
+    def run_query(self, query: ast.Statement, *, stored: str = "") -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""
         client = self._client
         assert isinstance(query, ast.Select)
         client.block.current()
         if stored:
-            planned = client.services.planner.plan_stored(client.context, query)
+            planned = client.services.planner.plan_stored(client.context, query, stored)
         else:
             planned = client.services.planner.plan_inner(client.context, query, self._arguments)
         planned.check_privileges()

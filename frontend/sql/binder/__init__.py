@@ -45,6 +45,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql.binder import calls, expressions, json_syntax, predicates, procedures
 from frontend.sql.binder.collations import collation_of_column
+from frontend.sql.binder.definitions import casts_of
 from frontend.sql.binder.dml import bind_modification
 from frontend.sql.binder.merge import bind_merge
 from frontend.sql.binder.operations import warn_of_geometric_fields
@@ -88,7 +89,7 @@ def bind(
     system: SystemRelations,
     context: Context,
     lifted: bool = False,
-    stored: bool = False,
+    stored: str = "",
     variables: Variables | None = None,
     principal: Principal | None = None,
 ) -> logical.BoundStatement:
@@ -101,7 +102,7 @@ def bind(
             (`frontend.sql.system_catalog.registry`).
         context: Used to parse literals, whose values may depend on settings (DateStyle, TimeZone).
         lifted: Whether the statement's Parameter nodes stand for literals that were extracted for plan caching.
-        stored: Whether the statement comes from the catalog. Such a statement was checked when it was created, so its
+        stored: The definition in the catalog that the statement comes from. It was checked when it was created, so its
             names require no schema privileges and ignore the search path.
         variables: For a statement in a routine's body, its variables, which replace `parameter_types`.
         principal: Selects the policies, instead of the context's. Check the privileges with the same one, because the
@@ -113,7 +114,9 @@ def bind(
     binding = StatementBinding(
         catalog, () if stored else search_path, system, context, parameter_types, lifted, variables
     )
-    binding.view_depth, binding.follows_path = int(stored), True
+    binding.follows_path = True
+    if stored:
+        binding.view_depth, binding.casts = 1, casts_of(catalog, stored)
     if principal is not None:
         binding.principal = principal
     try:

@@ -12,16 +12,17 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Literal
 
-from frontend.builtin.lookup import may_call_routine
+from frontend.builtin.lookup import function_by_oid, is_routine, may_call_routine
 from frontend.builtin.procs import proc_by_signature
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.definitions import ADDED_FIELD
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.types import oids
-from frontend.types.casts import CastPath, find_cast
+from frontend.types.arrays import VECTOR_ELEMENTS
+from frontend.types.casts import FOR_EACH_ELEMENT, METHODS_WITHOUT_FUNCTION, CastPath, find_cast
 from frontend.types.pg_type import pg_type_rows
 from storage.catalog.objects import Domain, Table
 from storage.catalog.partitions import all_parents
@@ -43,6 +44,8 @@ def cast_path(binding: StatementBinding, source: int, target: int, context: Coer
 
     `context` is "i" (implicit), "a" (assignment) or "e" (explicit), as in pg_cast.castcontext.
     """
+    if binding.casts and (path := _defined_path(binding, source, target)) is not None:
+        return path if path.context in (context, "i") or context == "e" else None
     facts = pg_type_rows()
     if source in facts and target in facts:
         return find_cast(source, target, context)
@@ -65,6 +68,53 @@ def cast_path(binding: StatementBinding, source: int, target: int, context: Coer
     if context != "i" and types.category(target) == "S" and types.is_row(types.element(source) or oids.INT4):
         return find_cast(oids.RECORDARRAY, target, context)
     return None
+
+
+def _defined_path(binding: StatementBinding, source: int, target: int) -> CastPath | None:
+    """Return the user-defined cast between two types or their elements, or None. Casts of domains are ignored."""
+    types, cast = binding.types, binding.casts.get((source, target))
+    if (types.plain(source), types.plain(target)) != (source, target):
+        return None
+    if cast is not None:
+        method = METHODS_WITHOUT_FUNCTION[source, target] if cast.method == "b" else "io"
+        return CastPath(
+            source,
+            target,
+            "function" if cast.function else method,
+            cast.context,
+            is_defined=True,
+            function=cast.function,
+        )
+    elements = types.element(source), types.element(target)
+    if elements not in binding.casts or target in VECTOR_ELEMENTS or not (each := _defined_path(binding, *elements)):
+        return None
+    return CastPath(source, target, "array", each.context, element=each, is_defined=True, function=each.function)
+
+
+def _cast_call(
+    binding: StatementBinding, value: logical.Expression, path: CastPath, typmod: int, is_explicit: bool
+) -> logical.Expression:
+    """Return the call of a user-defined cast's function."""
+    from frontend.sql.binder.operations import call
+
+    proc, scalar = function_by_oid(binding.catalog, path.function), path.element or path
+    given = scalar.source if binding.types.fact(proc.argument_types[0]).kind == "p" else proc.argument_types[0]
+    others = logical.Constant(type=oids.INT4, value=typmod), logical.Constant(type=oids.BOOL, value=is_explicit)
+    extra = others[: proc.argument_count - 1]
+    if path.element is None:
+        # A function such as quote_literal would otherwise apply this cast again.
+        casts, binding.casts = binding.casts, {}
+        try:
+            made = call(binding, proc, proc.result_type, [coerce(binding, value, given, "i"), *extra])
+            return coerce(binding, made, path.target, "i")
+        finally:
+            binding.casts = casts
+    pairs = (scalar.source, given), (proc.result_type, scalar.target)
+    if not is_routine(proc.oid) or not all(needs_no_conversion(binding, *pair) for pair in pairs):
+        raise unsupported(f"casting the elements of an array with the function {proc.name}", position=value.position)
+    made = call(binding, proc, path.target, [value, *extra])
+    columns = tuple([logical.Column(id=0, name="", type=oid) for oid in (given, proc.result_type)])
+    return replace(made, signature=made.signature + FOR_EACH_ELEMENT, strict=True, columns=columns)
 
 
 def _through_domains(binding: StatementBinding, source: int, target: int) -> CastPath | None:
@@ -166,6 +216,13 @@ def coerce(
             _depend_on_domain(binding, element_of(target) or target)
         elif (path.element or path).method == "io" and target >= oids.FIRST_USER_OID:
             binding.may_check_any_domain()
+        if path.is_defined:
+            if binding.spelling is not None and not binding.view_depth:
+                binding.spelling.casts.add(((path.element or path).source, (path.element or path).target))
+            if path.function:
+                position = position or expression.position
+                expression = _cast_call(binding, expression, path, typmod, context == "e")
+                path = CastPath(target, target, "binary", "i", is_defined=True, function=path.function)
         binding.functions.update(_functions_of(path))
         if path.signature in _TYPMOD_DEPENDENT_CASTS:
             return logical.Call(

@@ -10,7 +10,7 @@ definition therefore means the same as the bound one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import count
 from typing import Any, TypeVar
@@ -24,9 +24,11 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse, parse_expression, parse_standard_body
 from frontend.types.registry import type_by_oid
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Column, CompositeType, Table, View
+from storage.catalog.objects import Column, CompositeType, Table, UserCast, View
 from storage.catalog.references import (
     SEPARATOR,
+    USES_CASTS,
+    CastReference,
     ColumnList,
     ColumnReference,
     ConstraintReference,
@@ -42,6 +44,8 @@ from storage.encoding.rows import table_decoder
 Tree = TypeVar("Tree")
 Names = tuple[Any, ...]
 """For each reference of a definition, what it is called now. None stands for an object that does not exist."""
+Casts = Mapping[tuple[int, int], UserCast | CastReference]
+"""User-defined casts by (source type, target type)."""
 _Columns = tuple[tuple[int, str], ...]
 
 ADDED_FIELD = 1 << 30
@@ -82,6 +86,17 @@ def stored_tree(catalog: Catalog, stored: str, parser: Callable[[str], Tree]) ->
         raise SqlError("42704", "a stored definition refers to an object that no longer exists")
     tree: Tree = _shared_tree(stored, parser, names)
     return tree
+
+
+def casts_of(catalog: Catalog, stored: str) -> Casts:
+    """Return the user-defined casts with which a definition is bound. Later CREATE and DROP CAST do not affect them."""
+    return catalog.casts if written_text(stored).endswith(USES_CASTS) else _copied_casts(stored)
+
+
+@lru_cache(maxsize=4000)
+def _copied_casts(stored: str) -> Casts:
+    copies = [each for each in references_of(stored) if isinstance(each, CastReference)]
+    return {(each.source_type, each.target_type): each for each in copies}
 
 
 def current_names(catalog: Catalog, stored: str) -> Names:
@@ -145,6 +160,8 @@ def _current(catalog: Catalog, reference: Reference) -> Hashable:
             table = objects.get(oid)
             constraints = table.constraints if isinstance(table, Table) else ()
             return next((each.name for each in constraints if each.oid == constraint), None)
+        case CastReference(function=oid):
+            return "" if oid in objects or not is_routine(oid) else None
         case ValueReference(type=type_oid, value=value):
             try:
                 if isinstance(value, str):

@@ -12,7 +12,7 @@ from frontend.builtin.registry import COLLATED
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.collations import collated_call, input_collation
-from frontend.sql.binder.resolution import ResolvedOperator, find_operator, resolve_operator
+from frontend.sql.binder.resolution import ResolvedOperator, class_operator, resolve_operator
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk
@@ -21,6 +21,12 @@ from frontend.types.pg_type import UNEQUAL, UNORDERED
 from storage.catalog.type_oids import HSTORE, form_of
 
 Volatility = Literal["i", "s", "v"]
+
+_CAST_TO_TEXT = (
+    "textanycat(text,anynonarray)", "anytextcat(anynonarray,text)", "quote_literal(anyelement)",
+    "quote_nullable(anyelement)",
+)  # fmt: skip
+"""The functions that PostgreSQL defines in SQL with a cast to text, which may be a user-defined one."""
 
 
 def signature(proc: Proc) -> str:
@@ -51,6 +57,13 @@ def call(
         operands: If the arguments are placeholders, the values that they stand for, which determine the collation.
     """
     binding.use_function(proc)
+    if binding.casts and signature(proc) in _CAST_TO_TEXT:
+        arguments = [
+            coerce(binding, each, oids.TEXT, "e")
+            if (binding.types.base(each.type)[0], oids.TEXT) in binding.casts
+            else each
+            for each in arguments
+        ]
     made = logical.Call(
         type=result,
         typmod=typmod,
@@ -157,7 +170,7 @@ def require_ordering(binding: StatementBinding, oid: int, position: int) -> None
     if not has_bad_field and (oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid)):
         return
     less = "#<#" if form_of(oid) == HSTORE else "<"
-    if has_bad_field or find_operator(binding, less, oid, oid) is None or not has_ordering(binding, oid):
+    if has_bad_field or class_operator(binding, less, oid) is None or not has_ordering(binding, oid):
         raise SqlError(
             "42883",
             f"could not identify an ordering operator for type {binding.types.name(oid)}",
@@ -218,7 +231,7 @@ def require_equality(binding: StatementBinding, oid: int, position: int) -> None
     if (
         has_bad_field
         or types.base(inner)[0] in (*UNEQUAL, oids.ANYARRAY)
-        or find_operator(binding, "=", inner, inner) is None
+        or class_operator(binding, "=", inner) is None
     ):
         raise SqlError(
             "42883",

@@ -14,7 +14,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql import binder
 from frontend.sql.binder.coercion import coerce_to
-from frontend.sql.binder.definitions import PARSERS, attributes_of, live_columns, stored_tree, value_column
+from frontend.sql.binder.definitions import PARSERS, attributes_of, casts_of, live_columns, stored_tree, value_column
 from frontend.sql.binder.scopes import FunctionSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding, Variables
 from frontend.sql.parser import ast
@@ -25,9 +25,10 @@ from frontend.types import oids
 from frontend.types.collations import find_collation
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import FIRST_USER_OID, CatalogObject, CompositeType, Domain, Routine, Table, View
+from storage.catalog.objects import FIRST_USER_OID, CatalogObject, CompositeType, Domain, Index, Routine, Table, View
 from storage.catalog.references import (
     SEPARATOR,
+    CastReference,
     ColumnList,
     ColumnReference,
     ConstraintReference,
@@ -61,7 +62,7 @@ def parameters_of(routine: Routine, tree: object) -> Variables:
         if own[0] in numbers:
             references[names] = numbers[own[0]], own[1:]
     columns = [logical.Column(id=0, name=each.name, type=each.type) for each in routine.inputs]
-    return Variables(columns, references, {}, is_stored=True)
+    return Variables(columns, references, {}, stored=routine.body)
 
 
 def known_references(
@@ -89,8 +90,9 @@ def bind_definition(
     for part in tree if isinstance(tree, list) else [tree]:
         variables = parameters_of(own, part) if definition.part == "body" and isinstance(own, Routine) else None
         binding = Recording(catalog, system, context, variables, part)
+        binding.casts = casts_of(catalog, definition.stored)
         binding.error = binder.bind_stored(binding, own, part, is_trigger=definition.part == "trigger")
-        if isinstance(part, ast.Row | ast.ArrayConstructor) and not binding.error:
+        if isinstance(part, ast.Expression if binding.casts else ast.Row | ast.ArrayConstructor) and not binding.error:
             try:
                 for type_oid in set(_assigned_types(holder, definition)):
                     if binding.spelling.rows.get(part.position):
@@ -103,7 +105,10 @@ def bind_definition(
 
 
 def _assigned_types(holder: CatalogObject, definition: Definition) -> list[int]:
-    """Return the types to which a default or generation expression is converted when it is used."""
+    """Return the types to which an expression is converted when it is used."""
+    is_predicate = isinstance(holder, Index) and holder.predicate == definition.stored
+    if is_predicate or definition.part in ("constraint", "policy", "trigger", "publication entry"):
+        return [oids.BOOL]
     if isinstance(holder, Routine):
         text = written_text(definition.stored)
         return [each.type for each in holder.parameters if written_text(each.default or "") == text]
@@ -190,7 +195,9 @@ class Recording(StatementBinding):
         items = [
             node for node in nodes if isinstance(node, ast.TableItem | ast.FunctionItem) and id(node) not in targets
         ]
+        casts = [self.casts[pair] for pair in sorted(self.spelling.casts)]
         return [
+            *[CastReference(0, c.source_type, c.target_type, c.function, c.context, c.method) for c in casts],
             *[each for item in items for each in self._item(item)],
             *[each for node in nodes for each in self._node(node)],
         ]

@@ -5,8 +5,8 @@ Otherwise, the candidates reachable by implicit casts are narrowed by the number
 types, then by the possible categories of unknown-type literals, and finally by assuming that those literals have the
 type of the known arguments.
 
-Results for built-in argument types never change, so they are cached by (name, types). Resolving `integer = integer` a
-second time costs one dictionary lookup.
+Results for built-in argument types are cached by (name, types), unless a user-defined cast could change them. Resolving
+`integer = integer` a second time costs one dictionary lookup.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.statement import StatementBinding
 from frontend.types import oids
 from frontend.types.pg_type import pg_type_rows
+from storage.catalog.type_oids import is_user_type, number_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +124,7 @@ def _warn_of_path(
 
 
 def _uses_path(binding: StatementBinding) -> bool:
-    is_stored = binding.view_depth or (binding.variables and binding.variables.is_stored)
+    is_stored = binding.view_depth or (binding.variables and binding.variables.stored)
     return not is_stored and (binding.follows_path or binding.warns_of_path)
 
 
@@ -153,8 +154,8 @@ def find_operator(
     left, right = binding.types.plain(left), binding.types.plain(right)
     spellings = among or _spellings(binding, name, schema)
     key = (spellings, left, right)
-    known = _operator_cache.get(key)
-    if known is not None:
+    is_cached = not binding.casts or _keeps_builtin_overloads(binding)
+    if is_cached and (known := _operator_cache.get(key)) is not None:
         return known
     names = (spellings,) if isinstance(spellings, str) else spellings
     chosen = _exact_operator(names, left, right)
@@ -169,9 +170,26 @@ def find_operator(
     arguments, result = unify(binding, actual, declared, chosen.result)
     resolved = ResolvedOperator(chosen, proc_by_oid(chosen.function), tuple(arguments), result)
     facts = pg_type_rows()
-    if (left == 0 or left in facts) and right in facts:
+    if is_cached and (left == 0 or left in facts) and right in facts:
         _operator_cache[key] = resolved
     return resolved
+
+
+def class_operator(binding: StatementBinding, name: str, type_oid: int) -> ResolvedOperator | None:
+    """Return the operator by which a type is sorted or grouped, or None. User-defined casts do not affect it."""
+    casts, binding.casts = binding.casts, {}
+    try:
+        return find_operator(binding, name, type_oid, type_oid)
+    finally:
+        binding.casts = casts
+
+
+def _keeps_builtin_overloads(binding: StatementBinding) -> bool:
+    """Check that no user-defined cast leads implicitly from a built-in type to another, or to an extension's."""
+    return all(
+        cast.context != "i" or source >= oids.FIRST_USER_OID or (is_user_type(target) and number_of(target))
+        for (source, target), cast in binding.casts.items()
+    )
 
 
 def _exact_operator(names: Sequence[str], left: int, right: int) -> Operator | None:
@@ -324,6 +342,7 @@ def find_function(
     is_cached = not argument_names and (procs is None or procs == builtin)
     if is_cached:  # No built-in function takes a domain.
         given = [binding.types.plain(oid) for oid in given]
+        is_cached = not binding.casts or _keeps_builtin_overloads(binding)
     key = (names[-1], tuple(given), variadic)
     if is_cached and (known := _function_cache.get(key)) is not None:
         return known

@@ -23,7 +23,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT
 from frontend.settings.settings import split_identifiers
 from frontend.sql.binder.collations import Derived, RowOrder, derive, inherit
-from frontend.sql.binder.definitions import StoredLiteral, Tree, stored_tree
+from frontend.sql.binder.definitions import Casts, StoredLiteral, Tree, casts_of, stored_tree
 from frontend.sql.binder.recording import RecordingContext
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
@@ -122,6 +122,7 @@ class ResolvedShorthand:
         variadic_counts: For those of `routines` that collect arguments into an array, their number.
         cast_calls: The type of each call that is a cast, or 0 if it selects a field, by its text position.
         rows: The composite type to which each anonymous row is converted, by its text position.
+        casts: The (source, target) types of the user-defined casts that are applied.
     """
 
     columns: list[tuple[ast.ColumnReference, str, Query]] = field(default_factory=list)
@@ -140,6 +141,7 @@ class ResolvedShorthand:
     variadic_counts: dict[int, int] = field(default_factory=dict)
     cast_calls: dict[int, int] = field(default_factory=dict)
     rows: dict[int, int] = field(default_factory=dict)
+    casts: set[tuple[int, int]] = field(default_factory=set)
 
 
 _RUN_QUERIES = frozenset(
@@ -158,8 +160,8 @@ class Variables(NamedTuple):
         shapes: The current fields of record variables, by parameter number.
         conflict: What a name means that is also a column: "error", "use_variable" or "use_column".
         relation, transition_tables: In a trigger function, the OID of the relation and the names of those tables.
-        is_stored: The statement is part of an SQL-standard body. Its names were resolved when that was created, so
-            they depend neither on the search path nor on privileges for schemas.
+        stored: The stored SQL-standard body that has the statement, or "". Its names were resolved when it was created,
+            so they depend neither on the search path nor on privileges for schemas.
     """
 
     columns: Sequence[logical.Column]
@@ -168,7 +170,7 @@ class Variables(NamedTuple):
     conflict: str = "use_column"
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
-    is_stored: bool = False
+    stored: str = ""
 
 
 class LiteralContext:
@@ -215,6 +217,7 @@ class StatementBinding:
     Attributes:
         acting_role: OID of the role whose privileges and row-level security policies apply to the relations being
             bound. None means the session's current role. It changes inside views (`inside_view`).
+        casts: The user-defined casts that apply: the database's, or those of the stored definition being bound.
         collations: The collation of each column, by id. A column that is not listed has that of its type.
         common_table: The innermost WITH query whose text is being bound, or None.
         follows_path: The operators of extensions outside the search path are hidden, except in stored text. False for
@@ -254,6 +257,7 @@ class StatementBinding:
     ) -> None:
         self.catalog = catalog
         self.search_path = search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
+        self.casts: Casts = catalog.casts
         self.system = system
         self.context = context
         self.literal_context = LiteralContext(context, catalog)
@@ -287,8 +291,8 @@ class StatementBinding:
         if variables is not None:
             self.parameters = [column.type for column in variables.columns]
             self.shapes.update({-number: fields for number, fields in variables.shapes.items()})
-            if variables.is_stored:
-                self.search_path = ("pg_catalog",)
+            if variables.stored:
+                self.search_path, self.casts = ("pg_catalog",), casts_of(catalog, variables.stored)
 
     @cached_property
     def principal(self) -> Principal:
@@ -379,7 +383,8 @@ class StatementBinding:
             raise self.newer_than_snapshot() from None
 
     def stored_expression(self, text: str) -> ast.Expression:
-        """Return `stored` of an expression."""
+        """Return `stored` of an expression, and use its casts from now on. Call this within `inside_view`."""
+        self.casts = casts_of(self.catalog, text)
         return self.stored(text, parse_expression)
 
     def newer_than_snapshot(self) -> SqlError:
@@ -453,6 +458,7 @@ class StatementBinding:
         path, parameters, lifted, acting_role = self.search_path, self.parameters, self.lifted, self.acting_role
         self.search_path, self.parameters, self.lifted = ("pg_catalog",), [], False
         self.view_depth += 1
+        casts, self.casts = self.casts, {} if view is None else casts_of(self.catalog, view.query)
         if view is not None:
             self.acting_role = None if has_option(view, "security_invoker") else view.owner
         try:
@@ -462,6 +468,7 @@ class StatementBinding:
             raise
         finally:
             self.view_depth -= 1
+            self.casts = casts
             self.search_path, self.parameters, self.lifted, self.acting_role = path, parameters, lifted, acting_role
 
     def compare_as_written(self, expressions: object) -> None:

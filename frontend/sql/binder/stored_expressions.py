@@ -16,6 +16,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.coercion import coerce, coerce_to, to_boolean, unknown_to_text
 from frontend.sql.binder.collations import Derived, derive
+from frontend.sql.binder.definitions import casts_of
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import NamespaceItem, RowSource, ScopeColumn
 from frontend.sql.binder.statement import Query, StatementBinding
@@ -151,12 +152,14 @@ def bind_expression(
     table: Table | None = None,
     target: tuple[str, int, int] | None = None,
     system: SystemRelations | None = None,
+    stored: str | None = None,
 ) -> BoundExpression:
     """Bind and validate a default, CHECK, generation expression, index key or predicate for DDL.
 
     Args:
         table: The table whose columns the expression may reference (except in DEFAULT). Their ids are their numbers.
         target: The (column name, type, typmod) that the value is assigned to.
+        stored: The stored definition that `node` comes from, whose casts apply instead of the database's.
 
     Raises:
         SqlError: 0A000 for a subquery, or a column reference in DEFAULT; 42803 for an aggregate; 42P20 for a window
@@ -165,6 +168,8 @@ def bind_expression(
     binding = StatementBinding(catalog, search_path, system or NoSystemRelations(), context)
     binding.warns_of_path = search_path is not STORED_PATH
     binding.view_depth = int(search_path is STORED_PATH)
+    if stored is not None:
+        binding.casts = casts_of(catalog, stored)
     columns = () if table is None else table.columns
     ids = {column.number: column.number for column in columns}
     for _ in range(max(ids.values(), default=0)):

@@ -164,6 +164,8 @@ class Types:
 
         A domain gives its base type, and an array of a domain gives the array of the base type.
         """
+        if oid < type_oids.USER_BIT:
+            return oid
         element = type_oids.element_of(oid)
         if not element:
             return self.base(oid)[0]

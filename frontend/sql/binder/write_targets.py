@@ -194,6 +194,7 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
 def _bind_index(query: Query, table: Table, index: Index, ids: dict[int, int]) -> logical.BoundIndex:
     keys = tuple([bind_key_part(query, table, part, ids) for part in index.key])
     operators = []
+    query.binding.casts = {}  # Those of an expression must not affect the operators.
     for name, key, part in zip(index.operators, keys, index.key, strict=False):
         collation = part.collation or (table.columns[part.number - 1].collation if part.number else 0)
         left, right = (logical.CaseValue(type=key.type, collation=collation, slot=slot) for slot in (0, 1))

@@ -73,7 +73,9 @@ def _compile(records: tuple[Domain, ...], catalog: RecordingCatalog, context: Co
     for record in reversed(records):
         for constraint in record.constraints:
             node = stored_expression(catalog, constraint.expression or "")
-            bound = bind_expression(node, catalog, STORED_PATH, context, "CHECK", table=value_row(record))
+            bound = bind_expression(
+                node, catalog, STORED_PATH, context, "CHECK", table=value_row(record), stored=constraint.expression
+            )
             functions.update(bound.functions)
             # Each call passes its own context.
             tests.append((constraint.name, row_values(value_row(records[0]), [bound.expression], PLAIN_CONTEXT)))

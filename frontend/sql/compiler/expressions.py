@@ -25,9 +25,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeGuard
 
 from frontend.builtin import registry
-from frontend.builtin.lookup import is_routine
+from frontend.builtin.lookup import function_by_oid, is_routine
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation import costs
+from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import SMALL_BYTES_MAX, Cost, guarded, value_bytes
 from frontend.evaluation.routines import CallSite
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
@@ -40,6 +41,7 @@ from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
 from frontend.sql.plan.nodes import replace
 from frontend.types import geometry, oids
+from frontend.types.casts import FOR_EACH_ELEMENT, cast_elements
 from frontend.types.collators import order_key
 from frontend.types.json_types import is_document
 from frontend.types.registry import hash_key, is_short, is_string, type_by_oid
@@ -275,6 +277,8 @@ class Expressions:
         """Return (function from argument sources to the call's source, use count of each argument)."""
         count = len(expression.arguments)
         if is_routine(expression.proc_oid):
+            if expression.signature.endswith(FOR_EACH_ELEMENT):
+                return partial(self._elements_call, expression), [1] * count
             return partial(self.routine_call, "call", expression), [1] * count
         implementation = registry.SCALARS.get(expression.signature)
         if implementation is None:
@@ -367,6 +371,20 @@ class Expressions:
         site.use = "select list" if method == "rows_on_demand" else "plain"
         arguments = "".join([f"{code}, " for code in codes])
         return f"{self.function.need('context')}.routines.{method}({self.module.bind(site, 'site')}, ({arguments}))"
+
+    def _elements_call(self, call: logical.Call, codes: Sequence[str]) -> str:
+        """Return the source that runs a cast's routine for each element of an array (`FOR_EACH_ELEMENT`)."""
+        given, result = [column.type for column in call.columns]
+        types = given, *[each.type for each in call.arguments[1:]]
+        site = CallSite(call.proc_oid, types, result, collation=call.input_collation)
+
+        def run(element: Any, context: Context, *others: Any) -> Any:
+            if element is None and function_by_oid(context.definitions, site.oid).is_strict:
+                return None
+            return context.routines.call(site, (element, *others))
+
+        arguments = ", ".join([codes[0], self.function.need("context"), *codes[1:]])
+        return f"{self.module.bind(partial(cast_elements, run), 'elements')}({arguments})"
 
     def _precompiled(self, expression: logical.Call, implementation: Any) -> str | None:
         """Return the name of a one-argument function specialized for the call's other, constant arguments.

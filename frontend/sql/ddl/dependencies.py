@@ -33,6 +33,7 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.attributes import dropped_column, refresh_column_fields, with_column
+from frontend.sql.ddl.stored.definitions import record_of
 from frontend.sql.ddl.table_parts import constraints, partition_keys
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
@@ -63,6 +64,7 @@ from storage.catalog.objects import (
     Table,
     TextSearchConfiguration,
     Trigger,
+    UserCast,
     UserRange,
     UserType,
     View,
@@ -315,13 +317,12 @@ class Removal:
         if item.kind in ("member", "function"):
             function = item.oid if item.kind == "member" else item.part
             yield from self._triggers(item, lambda _, trigger: trigger.function == function)
-            ranges = [each for each in self._mentioning(item) if isinstance(each, UserRange)]
-            yield from [DropTarget.of(each) for each in ranges if each.difference == function]
         elif item.kind == "column":
             yield from self._triggers(item, lambda oid, each: oid == item.oid and item.part in each.columns_used)
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
+        yield from self._cast_dependencies(item)
         if item.kind in ("relation", "schema", "type", "member", "extension"):
             yield from users_of(self.catalog, item.oid)
         elif item.kind in ("column", "attribute"):  # The table's own indexes and constraints are parts of the column.
@@ -419,6 +420,16 @@ class Removal:
                 is_user = used in owners or item.oid in (*routine.depends_on, *dict(routine.support).values())
             if is_user:
                 yield DropTarget("member", routine.oid)
+
+    def _cast_dependencies(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the casts that use `item` as a type or function, and the range types that use it as SUBTYPE_DIFF."""
+        oid = item.part or item.oid
+        for other in self._mentioning(item) if item.kind in ("member", "function", "relation", "type") else ():
+            used = [other.difference] if isinstance(other, UserRange) else []
+            if isinstance(other, UserCast):
+                used = [other.function, other.source_type, other.target_type]
+            if any(record_of(self.catalog, each) == oid for each in used):
+                yield DropTarget.of(other)
 
     def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
         """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
@@ -548,6 +559,8 @@ class Removal:
     def _row_type_used(self, cause: DropTarget, item: DropTarget) -> int:
         """Return the OID of the row type if `item` is a routine or view that needs only that of `cause`, or else 0."""
         user, used = self.catalog.objects.get(item.oid), self.catalog.objects.get(cause.oid)
+        if isinstance(user, UserCast) and isinstance(used, Table | View):
+            return used.type
         if cause.kind != "relation" or not isinstance(used, Table | View) or not isinstance(user, Routine | AnyView):
             return 0
         is_typed = cause.oid not in user.depends_on and (
@@ -713,6 +726,9 @@ def describe_relation(environment: DdlEnvironment, relation: CatalogObject) -> s
     if isinstance(relation, SchemaMember):
         kind = "function" if isinstance(relation, Routine) else relation.kind_name
         return f"{kind} {member_name(catalog, relation, environment.context.search_path)}"
+    if isinstance(relation, UserCast):
+        written = partial(Types(catalog).written, search_path=environment.context.search_path)
+        return f"cast from {written(relation.source_type)} to {written(relation.target_type)}"
     if isinstance(relation, UserType):
         return f"type {Types(catalog).written(relation.oid, environment.context.search_path)}"
     if not isinstance(relation, Relation):

@@ -16,7 +16,7 @@ OF` need no special handling for DDL. The draft writes these keys, all under the
 - Index 4: type number → OID. Does the same for the numbers that type OIDs are built from
   (`storage/catalog/type_oids.py`).
 - Index 5: (database OID, kind, name) → OID. Like index 1, for the schemas, publications and extensions of databases
-  other than `postgres`.
+  other than `postgres`, and for all casts.
 - Index 6: (schema OID, kind, name, argument types) → OID. Like index 1, for routines and other `SchemaMember`s.
 
 An object that is only depended on (a schema, a referenced table) is locked FOR KEY SHARE. A concurrent DROP then
@@ -95,6 +95,7 @@ from storage.catalog.objects import (
     Schema,
     SchemaMember,
     Table,
+    UserCast,
     UserType,
     View,
     decode_object,
@@ -144,7 +145,7 @@ _IDENTIFIER_PREFIX = keys.prefix(CATALOG_STORAGE_ID, IDENTIFIER_INDEX)
 _TYPE_PREFIX = keys.prefix(CATALOG_STORAGE_ID, TYPE_INDEX)
 _DATABASE_NAME_PREFIX = keys.prefix(CATALOG_STORAGE_ID, DATABASE_NAME_INDEX)
 _MEMBER_NAME_PREFIX = keys.prefix(CATALOG_STORAGE_ID, MEMBER_NAME_INDEX)
-_IN_DATABASES = Schema | Publication | Extension
+_IN_DATABASES = Schema | Publication | Extension | UserCast
 """The record types that store the OID of their database."""
 _KINDS_IN_DATABASES: dict[type[CatalogObject], bytes] = {Schema: b"s", Publication: b"p", Extension: b"e"}
 
@@ -157,6 +158,8 @@ def object_key(oid: int) -> bytes:
 def name_key(item: CatalogObject) -> bytes:
     """Return the storage key that reserves the object's name."""
     name = item.name.encode() + b"\x00"
+    if isinstance(item, UserCast):
+        return _DATABASE_NAME_PREFIX + struct.pack(">IcII", item.database, b"c", item.source_type, item.target_type)
     if isinstance(item, SchemaMember):
         return member_name_key(type(item), item.schema, item.name, item.signature or ())
     if isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
@@ -200,6 +203,7 @@ def _build_key(table: Table, index: Index) -> bytes:
 
 def _namespace_of(item: CatalogObject) -> int:
     """Return the namespace in which the object's name must be unique."""
+    assert not isinstance(item, UserCast)
     if isinstance(item, Schema):
         return SCHEMA_NAMES
     if isinstance(item, Database):

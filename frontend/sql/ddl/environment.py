@@ -159,9 +159,9 @@ class DdlEnvironment(Protocol):
             first: The result of `storage.mvcc.derived_indexes.first_step`.
         """
 
-    def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
+    def run_query(self, query: ast.Statement, *, stored: str = "") -> QueryRun:
         """Bind, plan and run a query (or EXECUTE) for CREATE TABLE AS. It sees the transaction's uncommitted DDL.
 
         Args:
-            stored: Treat the query as the stored query of a view, run by the view's owner.
+            stored: The stored definition, if the query is that of a view, run by the view's owner.
         """

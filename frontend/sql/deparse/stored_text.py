@@ -13,7 +13,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import KeyPart, Table
-from storage.catalog.references import SEPARATOR, written_text
+from storage.catalog.references import SEPARATOR, USES_CASTS, written_text
 
 
 @lru_cache(maxsize=4000)
@@ -29,7 +29,8 @@ def private_tree(catalog: Catalog, stored: str, part: str = "") -> Any:
 
 def current_text(catalog: Catalog, stored: str, part: str = "") -> str:
     """Return the SQL text of a definition, with qualified current names. `part` is as in `Definition`."""
-    return _text(stored, part, current_names(catalog, stored)) if SEPARATOR in stored else stored
+    text = _text(stored, part, current_names(catalog, stored)) if SEPARATOR in stored else stored
+    return text.removesuffix(USES_CASTS)
 
 
 def shown(catalog: Catalog, *stored: str | None) -> str | None:

@@ -294,7 +294,7 @@ def bound_parts(
 
 def _bound(table: Table, catalog: Catalog, text: str, kind: Any) -> logical.Expression:
     node = stored_expression(catalog, text)
-    bound = bind_expression(node, catalog, STORED_PATH, plain_context(catalog), kind, table=table)
+    bound = bind_expression(node, catalog, STORED_PATH, plain_context(catalog), kind, table=table, stored=text)
     # Normalize COLLATE and NOT as `rewrite` does for statement conditions.
     return walk.rewrite(walk.without_collate(bound.expression), push_down_not)
 

@@ -162,7 +162,7 @@ class Layout(NamedTuple):
     conflict: str = "use_column"
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
-    is_stored: bool = False
+    stored: str = ""
 
 
 def record_fields(value: tuple[Any, ...]) -> tuple[logical.Column, ...]:
@@ -254,7 +254,7 @@ class Site:
             layout.conflict,
             layout.relation,
             layout.transition_tables,
-            layout.is_stored,
+            layout.stored,
         )
 
     def new_query(self, context: Context, variables: binder.Variables) -> binder.Query:

@@ -58,7 +58,7 @@ def queries_of(routine: Routine, types: CallTypes, *, is_stored: bool = False) -
     rows_max = 0 if types.result == oids.VOID else ALL if routine.returns_set else 1
     return [
         sites.Query(
-            sites.Layout(inputs, sites.Validity(), is_stored=is_stored),
+            sites.Layout(inputs, sites.Validity(), stored=routine.body if is_stored else ""),
             Sql(statement, written_text(routine.body), namespace),
             rows_max if place == len(statements) else 0,
             variables,
@@ -200,6 +200,7 @@ class _SqlFunction:
         has_callers_types = routine.is_security_definer and is_record and len(routine.outputs) < 2
 
         def finish(query: Query, values: list[logical.Expression]) -> logical.Expression:
+            query.binding.casts = query.binding.catalog.casts  # The conversion is not part of a stored body.
             value = result_of(routine.kind, types.result, types.fields, query, values)
             for each in walk(value) if has_callers_types else ():  # The caller's domains would run as the owner.
                 if isinstance(each, logical.Cast) and each.type >= oids.FIRST_USER_OID:

@@ -26,7 +26,10 @@ for _name in ("pg_amop", "pg_amproc", "pg_language", "pg_tablespace"):
 
 @rows_of("pg_catalog", "pg_cast")
 def _pg_cast(context: Context) -> Iterable[Row]:
-    return [*catalog_rows.builtin_rows("pg_cast"), *[astuple(cast) for _, cast in installed_casts(context.catalog)]]
+    yield from catalog_rows.builtin_rows("pg_cast")
+    yield from [astuple(cast) for _, cast in installed_casts(context.catalog)]
+    for each in context.catalog.casts.values():
+        yield (each.oid, each.source_type, each.target_type, each.function, each.context, each.method)
 
 
 @rows_of("pg_catalog", "pg_operator")

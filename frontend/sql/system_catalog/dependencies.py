@@ -67,6 +67,9 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     catalog = context.catalog
     yield from text_search_dependencies(catalog)
     yield from routine_dependencies(catalog)
+    for cast in catalog.casts.values():
+        used = (TYPE_OID, cast.source_type), (TYPE_OID, cast.target_type), (PROC_OID, cast.function)
+        yield from [(class_of(cast), cast.oid, 0, kind, oid, 0, "n") for kind, oid in used if oid >= FIRST_USER_OID]
     for default in catalog.database.default_acls:
         if default.schema:
             yield (_DEFAULT_ACL_OID, default_acl_oid(default), 0, NAMESPACE_OID, default.schema, 0, "a")

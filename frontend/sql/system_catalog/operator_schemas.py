@@ -86,6 +86,7 @@ def with_qualified_operators(context: Context, text: str, holder: Table | View |
 def operator_text(context: Context, name: str, type_oid: int) -> str:
     """Return the name of an existing operator between two values of a type, with its schema if that is necessary."""
     binding = Inspection(context)
+    binding.casts = {}
     resolve_operator(binding, name, type_oid, type_oid, 0)
     (schema,) = binding.schemas[0]
     return name if schema is None else f"OPERATOR({quote_identifier(schema)}.{name})"

@@ -58,7 +58,13 @@ def published_columns(table: Table, entry: PublishedRelation | None) -> tuple[in
 def bound_filter(catalog: Catalog, table: Table, text: str) -> BoundExpression:
     """Bind a stored row filter over its table. The column ids are the attribute numbers."""
     return bind_expression(
-        stored_expression(catalog, text), catalog, STORED_PATH, plain_context(catalog), "PUBLICATION WHERE", table=table
+        stored_expression(catalog, text),
+        catalog,
+        STORED_PATH,
+        plain_context(catalog),
+        "PUBLICATION WHERE",
+        table=table,
+        stored=text,
     )
 
 

@@ -17,7 +17,7 @@ from frontend.builtin.extensions import EXTENSION_CLASSES, EXTENSION_METHODS, Ex
 from frontend.builtin.procs import operator_named, type_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.sql.binder.definitions import parse_query
+from frontend.sql.binder.definitions import casts_of, parse_query
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
@@ -599,6 +599,7 @@ def _query_tree(context: Context, view: AnyView) -> str:
     binding.row_security = False
     try:
         with binding.inside_view(view.name):
+            binding.casts = casts_of(context.catalog, view.query)
             targets = bind_query(binding, binding.stored(view.query, parse_query), None).finish().columns
     except SqlError:
         return "<>"  # An unreadable view, such as a circular one, must not make pg_rewrite unreadable.

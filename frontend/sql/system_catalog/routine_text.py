@@ -108,8 +108,10 @@ class _Speller:
                 has_tables, query = has_tables or bool(query.namespace), query.parent
             node = self._parameter(node, value, is_qualified=has_tables)
         for operand in expressions_of(parent) if isinstance(parent, _SHOW_CASTS) else ():
-            if isinstance(operand, logical.Cast) and operand.implicit and operand.operand is value:
-                return self._cast(node, operand.type)
+            if isinstance(operand, logical.Cast) and operand.implicit:
+                inner = expressions_of(operand.operand) if operand.path.function else [operand.operand]
+                if [id(each) for each in inner] == [id(value)]:
+                    return self._cast(node, operand.type)
         return node
 
     def _parameter(self, node: ast.Expression, value: logical.Expression, *, is_qualified: bool) -> ast.Expression:

@@ -189,7 +189,7 @@ class TestSession:
         yield from ()
         return False  # as on a node that has no journal to send steps to
 
-    def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
+    def run_query(self, query: ast.Statement, *, stored: str = "") -> QueryRun:
         bound = bind(query, self.catalog, self.context.search_path, (), system_registry, self.context)
         compiled = compile_plan(
             plan_statement(bound, self.catalog, Statistics(self.node.view, TemporaryStore(self.node.view.store, 0)))

@@ -84,6 +84,7 @@ create policy n8 on t using (exists (select b::d, f(1) from u))
 create index n9 on t (f(b), (b::text) collate co, length(to_tsvector('ts', b::text)))
 create domain n10 as text collate co default nextval('q') check (f(1) > 0)
 create type n11 as (a e, b d[], c text collate co)
+create cast (e as int) with inout
 create type n12 as range (subtype = e)
 create type n13 as range (subtype = text, collation = co)
 create aggregate n14(int) (sfunc = int4pl, stype = int, finalfunc = f)

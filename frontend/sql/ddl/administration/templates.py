@@ -37,6 +37,7 @@ from storage.catalog.objects import (
     Schema,
     Sequence,
     Table,
+    UserCast,
 )
 from storage.catalog.partitions import ancestors
 from storage.catalog.references import (
@@ -63,7 +64,7 @@ OID_FIELDS: Final = frozenset(
         "index", "indexes", "multirange", "oid", "owned_by_table", "parent", "range", "referenced_by", "relation",
         "relations", "replica_index", "schema", "sequence", "subtype", "table", "type",
         "collation", "mappings", "state_types", "support", "disabled_constraints", "function", "constraint_uses",
-        "children", "inherits", "difference",
+        "children", "inherits", "difference", "source_type", "target_type",
     }
 )  # fmt: skip
 """Fields of catalog records (and nested records) that hold OIDs of objects in the same database.
@@ -103,7 +104,7 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
         copy = values.record(item)
         if isinstance(copy, Table):
             copy = msgspec.structs.replace(copy, storage=draft.new_storage_id(copy.oid))
-        elif isinstance(copy, Schema | Publication | Extension):
+        elif isinstance(copy, Schema | Publication | Extension | UserCast):
             copy = msgspec.structs.replace(copy, database=made.oid)
         copies.append(copy)
     shared: dict[int, CatalogObject] = {

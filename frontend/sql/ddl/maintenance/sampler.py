@@ -101,7 +101,9 @@ class Sampler:
                     continue
                 try:
                     node = stored_expression(catalog, part.expression)
-                    called = bind_expression(node, catalog, STORED_PATH, context, "index expression", table=table)
+                    called = bind_expression(
+                        node, catalog, STORED_PATH, context, "index expression", table=table, stored=part.expression
+                    )
                     check_functions(context, called.functions)
                 except SqlError:
                     continue  # Estimates would reveal to the owner the results of a function that it may not call.

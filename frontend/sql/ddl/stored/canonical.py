@@ -35,6 +35,7 @@ from frontend.types.collations import collation_names, require_collation, writte
 from frontend.types.registry import is_known_type, type_by_oid
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Relation
+from storage.catalog.references import USES_CASTS
 from storage.catalog.type_oids import is_user_type
 
 _SPECIAL_FUNCTIONS = frozenset(
@@ -69,19 +70,32 @@ def canonical_text(
         search_path: The search path under which it was bound.
         keeps_qualifiers: Columns are qualified by something other than a table's name, such as OLD or NEW.
     """
-    if any(isinstance(item, ast.SqlValue | ast.NamedArgument) for item in ast.nodes(node)):
-        # CURRENT_DATE and similar keywords keep their spelling. The name of an argument can select an overload.
-        return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
-    if any(isinstance(item, ast.ColumnReference) and item.names[-1:] == ["tableoid"] for item in ast.nodes(node)):
-        # It is bound as a constant, but has another value in a child, or in a copy of the table.
-        return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
-    try:
-        trims = {
-            item.position for item in ast.nodes(node) if isinstance(item, ast.FunctionCall) and item.syntax == "trim"
-        }
-        return str(_Printer(columns, catalog, trims).top(expression))  # It may be a `Word`.
-    except _NotPrinted:
-        return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
+    nodes, suffix = list(ast.nodes(node)), casts_suffix(expression)
+    # CURRENT_DATE and similar keywords keep their spelling. The name of an argument can select an overload.
+    has_spelling = any(isinstance(item, ast.SqlValue | ast.NamedArgument) for item in nodes)
+    # tableoid is bound as a constant, but has another value in a child, or in a copy of the table.
+    has_tableoid = any(isinstance(item, ast.ColumnReference) and item.names[-1:] == ["tableoid"] for item in nodes)
+    if not (has_spelling or has_tableoid):
+        trims = {item.position for item in nodes if isinstance(item, ast.FunctionCall) and item.syntax == "trim"}
+        with suppress(_NotPrinted):
+            return str(_Printer(columns, catalog, trims).top(expression)) + suffix  # It may be a `Word`.
+    return _as_written(node, expression, catalog, search_path, keeps_qualifiers) + suffix
+
+
+def casts_suffix(expression: logical.Expression) -> str:
+    """Return `USES_CASTS` if an expression applies a user-defined cast, and otherwise an empty string."""
+    return USES_CASTS * any(isinstance(each, logical.Cast) and each.path.is_defined for each in walk_bound(expression))
+
+
+def _operand_of(cast: logical.Cast) -> logical.Expression:
+    """Return the value that a cast converts, without the call of a user-defined cast's function."""
+    call = cast.operand
+    if not cast.path.function:
+        return call
+    # A function's third argument tells an implicit cast from a printed one, and a relabeled value has other casts.
+    if not isinstance(call, logical.Call) or len(call.arguments) > 2 or getattr(call.arguments[0], "implicit", False):
+        raise _NotPrinted
+    return call.arguments[0]
 
 
 def _as_written(
@@ -350,7 +364,7 @@ class _Printer:
         while (isinstance(node, logical.Cast) and node.implicit) or (
             isinstance(node, logical.ApplyTypmod) and not node.explicit
         ):
-            node = node.operand
+            node = _operand_of(node) if isinstance(node, logical.Cast) else node.operand
         for each in walk_bound(node):
             if isinstance(each, logical.ApplyTypmod) and not each.explicit and _has_length(self.types, each.type):
                 raise _NotPrinted
@@ -373,10 +387,10 @@ class _Printer:
                 typmod == self.types.base(node.type)[1]
             ):
                 return self.cast(operand, node.type, node.typmod)  # The domain already implies the type modifier.
-            case logical.Cast(operand=operand):
-                return self.cast(operand, node.type, node.typmod)
+            case logical.Cast():
+                return self.cast(_operand_of(node), node.type, node.typmod)
             case logical.ApplyTypmod(operand=operand):
-                inner = operand.operand if isinstance(operand, logical.Cast) else operand
+                inner = _operand_of(operand) if isinstance(operand, logical.Cast) else operand
                 return self.cast(inner, node.type, node.typmod)
             case logical.BooleanOperation(operator=operator, arguments=arguments):
                 return "(" + f" {operator.upper()} ".join(self.text(item) for item in arguments) + ")"

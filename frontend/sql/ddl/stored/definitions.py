@@ -47,6 +47,7 @@ from storage.catalog.objects import (
 from storage.catalog.partitions import with_descendants
 from storage.catalog.references import (
     SEPARATOR,
+    CastReference,
     Definition,
     ItemReference,
     ObjectReference,
@@ -160,11 +161,14 @@ def _without_errors(bindings: list[Recording]) -> list[Recording]:
     return bindings
 
 
-def with_same_calls(catalog: Catalog, node: ast.Expression) -> str | None:
-    """Return a stored expression's tree as a new definition that calls the same objects, or None if it calls none."""
+def with_same_calls(catalog: Catalog, node: ast.Expression, suffix: str) -> str | None:
+    """Return a stored expression's tree as a new definition that calls the same objects, or None if it calls none.
+
+    `suffix` is the expression's `casts_suffix`.
+    """
     if not any(call.oid for call in _calls(node)):
         return None
-    text, references = deparse_expression(node), []
+    text, references = deparse_expression(node) + suffix, []
     for call in _calls(_with_calls_of(node, parse_expression(text))):
         if catalog.user_type(call.oid) or catalog.relation_of_type(call.oid):
             references.append(ObjectReference(call.position, "constructor", call.oid, "", call.shown_casts))
@@ -178,8 +182,10 @@ def meaning_in(catalog: Catalog, table: Table, stored: str | None) -> str | None
     if stored is None:
         return None
     definition = Definition(part="object", number=0, stored=stored, table=table.oid)
-    tree = stored_expression(catalog, _resolved(catalog, plain_context(catalog), table, definition))
-    return f"{deparse_expression(tree)} {[call.oid for call in _calls(tree)]}"
+    resolved = _resolved(catalog, plain_context(catalog), table, definition)
+    tree = stored_expression(catalog, resolved)
+    casts = [each.function for each in references_of(resolved) if isinstance(each, CastReference) and each.function]
+    return f"{deparse_expression(tree)} {[call.oid for call in _calls(tree)]} {casts}"
 
 
 def _with_calls_of(source: Any, tree: Any) -> Any:

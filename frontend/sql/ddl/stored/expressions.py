@@ -31,7 +31,7 @@ from frontend.sql.binder.stored_expressions import (
 )
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.row_functions import row_values
-from frontend.sql.ddl.stored.canonical import canonical_text, spell_out, write_types
+from frontend.sql.ddl.stored.canonical import canonical_text, casts_suffix, spell_out, write_types
 from frontend.sql.ddl.stored.definitions import with_same_calls
 from frontend.sql.ddl.stored.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
@@ -44,6 +44,7 @@ from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
 from storage.catalog.objects import Column, Routine, Table
+from storage.catalog.references import USES_CASTS
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -95,7 +96,7 @@ def with_typed_literals(environment: DdlEnvironment, text: str, before: Table, a
             strings.discard(call.arguments[0 if call.syntax == "extract" else -1].position)  # It is a keyword.
 
     def literals(table: Table) -> set[tuple[int, int]]:
-        found = walk(_bind(environment, tree, "USING", table=table, search_path=STORED_PATH).expression)
+        found = walk(_bind(environment, tree, "USING", table=table, search_path=STORED_PATH, text=text).expression)
         return {(one.position, one.type) for one in found if type(one) is logical.Constant and one.position in strings}
 
     changed = old = literals(before)
@@ -134,6 +135,7 @@ def _bind(
     table: Table | None = None,
     target: Column | None = None,
     search_path: Sequence[str] | None = None,
+    text: str | None = None,
 ) -> BoundExpression:
     return bind_expression(
         node,
@@ -144,12 +146,15 @@ def _bind(
         table=table,
         target=None if target is None else (target.name, target.type, target.typmod),
         system=registry,
+        stored=text,
     )
 
 
 def bind_stored(environment: DdlEnvironment, text: str, table: Table, target: Column | None = None) -> BoundExpression:
     """Bind the stored text of an expression over a table row."""
-    return _bind(environment, stored(environment, text), "USING", table=table, target=target, search_path=STORED_PATH)
+    return _bind(
+        environment, stored(environment, text), "USING", table=table, target=target, search_path=STORED_PATH, text=text
+    )
 
 
 def _described(
@@ -158,7 +163,8 @@ def _described(
     expression = bound.expression
     columns = {} if table is None else {column.number: column.name for column in table.columns}
     catalog, path = environment.draft.catalog, environment.context.search_path
-    text = with_same_calls(catalog, node) or canonical_text(expression, columns, catalog, node, path)
+    text = with_same_calls(catalog, node, casts_suffix(expression))
+    text = text or canonical_text(expression, columns, catalog, node, path)
     is_null = isinstance(expression, logical.Constant) and expression.value is None
     return BoundText(
         text,
@@ -264,7 +270,7 @@ def columns_of_text(environment: DdlEnvironment, text: str, table: Table) -> set
 
 def volatility_of_text(environment: DdlEnvironment, text: str, column: Column) -> str:
     """Return the volatility of a stored default: "i" (immutable), "s" (stable) or "v" (volatile)."""
-    bound = _bind(environment, stored(environment, text), "DEFAULT", target=column, search_path=STORED_PATH)
+    bound = _bind(environment, stored(environment, text), "DEFAULT", target=column, search_path=STORED_PATH, text=text)
     return _volatility(bound.expression)
 
 
@@ -329,7 +335,8 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
         for column in plan.columns
     )
     keys = tuple(sorted(binding.constraints))
-    return BoundView(deparse_query(tree), columns, tuple(relations), tuple(sorted(uses)), keys)
+    text = deparse_query(tree) + USES_CASTS * bool(spelling.spelling.casts)
+    return BoundView(text, columns, tuple(relations), tuple(sorted(uses)), keys)
 
 
 def named_columns(binding: StatementBinding, relations: Container[int]) -> set[tuple[int, int]]:

@@ -20,6 +20,7 @@ from frontend.sql.parser.statements import parse_standard_body
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from storage.catalog.objects import Routine
+from storage.catalog.references import USES_CASTS
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -30,12 +31,13 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
     catalog, path = environment.draft.catalog, environment.context.search_path
     statements, used, columns = parse_standard_body(routine.body), set[int](), set[tuple[int, int]]()
     constraints: set[int] = set()
+    uses_casts = False
     for statement in statements:
         if not isinstance(statement, ast.Select | ast.Insert | ast.Update | ast.Delete):
             name = "MERGE" if isinstance(statement, ast.Merge) else "a utility statement"
             raise unsupported(f"{name} in an unquoted SQL function body")
         name_subqueries(statement)
-        variables = parameters_of(routine, statement)._replace(is_stored=False)
+        variables = parameters_of(routine, statement)._replace(stored="")
         binding = StatementBinding(catalog, path, registry, environment.context, variables=variables)
         binding.row_security, binding.spelling = False, ResolvedShorthand()
         binding.warns_of_path = True
@@ -54,13 +56,14 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         used |= {
             oid for kind, oid in binding.spelling.literals.values() if kind == oids.REGCLASS and oid in catalog.objects
         }
+        uses_casts |= bool(binding.spelling.casts)
         constraints |= binding.constraints
         columns |= named_columns(binding, relations)
     environment.draft.rely_on(*used)
     body = body_text(statements, is_return=routine.body[:6].lower() == "return")
     return replace(
         routine,
-        body=body,
+        body=body + USES_CASTS * uses_casts,
         depends_on=tuple(sorted(used)),
         column_uses=tuple(sorted(columns)),
         constraint_uses=tuple(sorted(constraints)),

@@ -178,7 +178,7 @@ def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bo
         qualifier = qualifier_of(level, column, value)
         if qualifier is not None:
             return ast.ColumnReference(names=[qualifier, column])
-        if isinstance(value, logical.Cast):
+        if isinstance(value, logical.Cast) and not value.path.is_defined:
             operand = expression(value.operand)
             # A join casts only between built-in types.
             name = ast.TypeName(["pg_catalog", types.fact(value.type).name])

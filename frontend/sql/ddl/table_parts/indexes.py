@@ -125,6 +125,7 @@ def check_features(method: IndexMethod, elements: Sequence[ast.IndexElement], in
 def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
     """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
     binding = StatementBinding(environment.draft.catalog, STORED_PATH, registry, environment.context)
+    binding.casts = {}
     for part, name in zip(index.key, index.operators, strict=False):
         if part.compared_as:
             raise unsupported("an exclusion constraint with an operator class of another type")

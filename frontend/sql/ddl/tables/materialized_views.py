@@ -114,7 +114,7 @@ def _fill(
     environment: DdlEnvironment, view: MaterializedView, *, concurrently: bool = False
 ) -> Generator[Batch | float, None, int]:
     """Run the view's query, store the resulting rows, and return their number."""
-    run = environment.run_query(stored_tree(environment.draft.catalog, view.query, parse_query), stored=True)
+    run = environment.run_query(stored_tree(environment.draft.catalog, view.query, parse_query), stored=view.query)
     if [column.type for column in run.columns] != [column.type for column in view.columns]:
         message = f'the query of materialized view "{view.name}" no longer returns the types of its columns'
         raise SqlError("42804", message, hint="Drop the materialized view and create it again.")

@@ -16,7 +16,7 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import to_boolean
-from frontend.sql.binder.definitions import range_name, stored_expression
+from frontend.sql.binder.definitions import casts_of, range_name, stored_expression
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSource
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
@@ -24,7 +24,7 @@ from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import ObjectKind, implements, missing_on_relation, skip_missing
-from frontend.sql.ddl.stored.canonical import canonical_text, spell_out
+from frontend.sql.ddl.stored.canonical import canonical_text, casts_suffix, spell_out
 from frontend.sql.ddl.stored.view_text import qualify_expression
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.parser import ast
@@ -220,13 +220,15 @@ def _roles(environment: DdlEnvironment, written: Sequence[ast.RoleName]) -> tupl
 
 
 def _bind(
-    environment: DdlEnvironment, table: Table, node: ast.Expression, search_path: Sequence[str]
+    environment: DdlEnvironment, table: Table, node: ast.Expression, search_path: Sequence[str], stored: str = ""
 ) -> tuple[logical.Expression, list[_Reference], StatementBinding]:
     """Bind a condition over a table row, and return (bound condition, column references, binding).
 
     The table's columns use their attribute numbers as column ids.
     """
     binding = StatementBinding(environment.draft.catalog, search_path, registry, environment.context)
+    if stored:
+        binding.casts = casts_of(binding.catalog, stored)
     binding.row_security = False
     binding.spelling = ResolvedShorthand()
     binding.warns_of_path = search_path is not STORED_PATH
@@ -263,14 +265,14 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
         spell_out(tree, binding)
         _omit_own_schema(tree, table, references)
         relations |= frozenset(qualify_expression(tree, environment))
-        text = deparse_expression(tree)
+        text = deparse_expression(tree) + casts_suffix(condition)
     return _Condition(text, relations, _uses(references, relations))
 
 
 def _stored(environment: DdlEnvironment, table: Table, text: str) -> _Condition:
     """Bind an already stored condition to recompute its dependencies."""
     node = stored_expression(environment.draft.catalog, text)
-    _, references, _ = _bind(environment, table, node, STORED_PATH)
+    _, references, _ = _bind(environment, table, node, STORED_PATH, text)
     relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment))
     return _Condition(text, relations, _uses(references, relations))
 

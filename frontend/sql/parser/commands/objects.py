@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
+from frontend.sql.parser.commands.casts import parse_cast_types
 from frontend.sql.parser.commands.clauses import parse_alter_named, parse_function_signature, parse_role
 from frontend.sql.parser.commands.routines import parse_create_routine
 from frontend.sql.parser.commands.tables import parse_create_sequence, parse_create_table
@@ -20,7 +21,6 @@ from frontend.sql.parser.token_stream import COLUMN_NAMES
 # The keywords after CREATE, ALTER or DROP that identify an unsupported statement.
 UNSUPPORTED_KINDS = (
     ("access", "method"),
-    ("cast",),
     ("conversion",),
     ("default", "conversion"),
     ("event", "trigger"),
@@ -151,15 +151,6 @@ def parse_unsupported_alter(parser: Parser) -> ast.Statement:
     return refused
 
 
-def _cast_signature(parser: Parser) -> ast.FunctionSignature:
-    parser.expect("(")
-    source = parser.type_name()
-    parser.expect("as")
-    target = parser.type_name()
-    parser.expect(")")
-    return ast.FunctionSignature([], [source, target])
-
-
 def _operator_signature(parser: Parser) -> ast.FunctionSignature:
     """Parse `name (left, right)`. A prefix operator, whose left type is NONE, has one argument."""
     name = parser.operator_name()
@@ -193,7 +184,7 @@ def parse_drop(parser: Parser) -> ast.Statement:
     if kind in FUNCTION_KINDS:
         result.functions = parser.list_of(parse_function_signature, parser, aggregate=kind == "aggregate")
     elif kind == "cast":
-        result.functions = [_cast_signature(parser)]
+        result.functions = [parse_cast_types(parser)]
     elif kind == "operator":
         result.functions = parser.list_of(_operator_signature, parser)
     elif kind in ("type", "domain"):
@@ -222,6 +213,8 @@ def parse_comment(parser: Parser) -> ast.Comment:
     elif parser.accept_any("type", "domain"):
         result.type = parser.type_name()
         result.names = result.type.names
+    elif parser.accept("cast"):
+        result.function = parse_cast_types(parser)
     elif parser.accept("column"):
         result.names = parser.qualified_name()
     elif parser.accept_any("constraint", *ON_RELATION):
@@ -233,7 +226,7 @@ def parse_comment(parser: Parser) -> ast.Comment:
         result.names = [*parser.qualified_name(), name]
     elif parser.accept_any("database", "role", "tablespace", "subscription"):
         result.names = [parser.name()]
-    elif kind in ("cast", "operator", "large", "transform"):
+    elif kind in ("operator", "large", "transform"):
         raise unsupported(f"COMMENT ON {kind.upper()}", position=position)
     elif (simple := parser.words(SIMPLE_DROPS, strict=False)) is not None:
         result.kind = simple

@@ -1,0 +1,83 @@
+"""User-defined casts work across sessions, snapshots and database copies, and unsound ones are refused.
+
+Method: sql/user_casts.sql compares one session with PostgreSQL. The results here follow from the cast's function.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import errors
+
+from tests.server import Server
+
+SCHEMA = """
+CREATE TYPE mood AS ENUM ('sad'); CREATE DOMAIN feeling AS mood; CREATE TABLE t AS SELECT 'sad'::mood AS m;
+CREATE FUNCTION shout(mood) RETURNS text IMMUTABLE STRICT RETURN 'SAD'
+"""
+CAST = "CREATE CAST (mood AS text) WITH FUNCTION shout"
+QUERY = "SELECT m::text FROM t"
+
+
+@pytest.fixture
+def dsn(boreal: Server) -> Iterator[str]:
+    with boreal.connect() as admin:
+        admin.execute("CREATE DATABASE casts")
+        found = psycopg.conninfo.make_conninfo(boreal.dsn, dbname="casts")
+        with connect(found) as connection:
+            connection.execute(SCHEMA)
+        yield found
+        admin.execute("DROP DATABASE casts WITH (FORCE)")
+
+
+def connect(dsn: str, **options: Any) -> psycopg.Connection[Any]:
+    return psycopg.connect(dsn, autocommit=True, **options)
+
+
+def test_prepared_statements_routines_and_as_of_use_the_current_casts(dsn: str) -> None:
+    with connect(dsn) as reader, connect(dsn) as writer:
+        writer.execute("CREATE FUNCTION f(m mood) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN m::text; END'")
+        ((before,),) = writer.execute("SELECT clock_timestamp()")
+        for change, expected in (("SELECT", "sad"), (CAST, "SAD"), ("DROP CAST (mood AS text)", "sad")):
+            writer.execute(change)
+            for query in (QUERY, "SELECT f(m) FROM t", f"{QUERY} AS OF SYSTEM TIME '{before}'"):
+                assert reader.execute(query, prepare=True).fetchall() == [(expected,)], query
+
+
+def test_an_index_keeps_its_cast_and_serves_no_other(dsn: str) -> None:
+    with connect(dsn) as connection:
+        connection.execute(f"{CAST}; INSERT INTO t SELECT NULL FROM generate_series(1, 300); ANALYZE t")
+        connection.execute("CREATE UNIQUE INDEX CONCURRENTLY shouted ON t ((m::text))")
+        assert "shouted" in str(connection.execute(f"EXPLAIN {QUERY} WHERE m::text = 'SAD'").fetchall())
+        assert connection.execute(f"{QUERY} WHERE m::text = 'SAD'").fetchall() == [("SAD",)]
+        connection.execute("DROP CAST (mood AS text)")
+        assert connection.execute(f"{QUERY} WHERE m::text = 'sad'").fetchall() == [("sad",)]
+        with pytest.raises(errors.UniqueViolation):
+            connection.execute("INSERT INTO t VALUES ('sad')")
+
+
+def test_a_copy_of_a_database_has_its_own_casts(dsn: str) -> None:
+    with connect(dsn) as connection:
+        connection.execute(f"{CAST}; CREATE VIEW v AS {QUERY}")
+        connection.execute("CREATE DATABASE copied_casts TEMPLATE casts")
+        connection.execute("DROP FUNCTION shout CASCADE")
+        with connect(dsn, dbname="copied_casts") as copy:
+            assert copy.execute(f"{QUERY} UNION ALL TABLE v").fetchall() == [("SAD",)] * 2
+        connection.execute("DROP DATABASE copied_casts WITH (FORCE)")
+
+
+def test_unsupported_casts(dsn: str) -> None:
+    with connect(dsn) as connection:
+        for statement in (
+            "CREATE CAST (text AS jsonb) WITHOUT FUNCTION",
+            "CREATE CAST (int8 AS timestamp) WITHOUT FUNCTION",
+            "CREATE CAST (feeling[] AS int) WITH INOUT",
+            "CREATE CAST (mood AS json) WITH FUNCTION to_json",
+            "CREATE CAST (int AS text) WITH FUNCTION to_hex(int); SELECT '{1}'::int[]::text[]",
+            "DROP CAST (int AS int8)",
+        ):
+            with pytest.raises(errors.FeatureNotSupported):
+                connection.execute(statement)
