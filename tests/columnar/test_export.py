@@ -46,6 +46,8 @@ COLUMNS = [
     ("box[]", "{(1,1),(0,0);NULL}", "VARCHAR[]", "['(1,1),(0,0)', NULL]"),
     ("int[]", "{1,NULL}", "INTEGER[]", "[1, NULL]"),
     ("numeric[]", "{1.5,2}", "DECIMAL(38,1)[]", "[1.5, 2.0]"),
+    ("mood[]", "{sad,NULL}", "VARCHAR[]", "[sad, NULL]"),
+    ("money", "1.5", "VARCHAR", "$1.50"),
     ("bool[]", "{t}", "BOOLEAN[]", "[true]"),
     ("int[]", "{{1},{2}}", "VARCHAR", "{{1},{2}}"),
 ]
@@ -55,6 +57,10 @@ COLUMNS = [
 def server() -> Iterator[Server]:
     with Server() as server, server.connect() as connection:
         definitions = ", ".join(f'"c {place}:" {column[0]}' for place, column in enumerate(COLUMNS))
+        connection.execute("""
+            create type mood as enum ('sad'); create function never_run(mood) returns text return 'wrong';
+            create cast (mood as text) with function never_run
+        """)
         connection.execute(f'create domain positive as int; create table "../Odd" ({definitions})'.encode())
         values = [column[1] for column in COLUMNS]
         connection.execute(f'insert into "../Odd" values ({", ".join(["%s"] * len(values))})'.encode(), values)

@@ -285,6 +285,7 @@ CREATE TYPE size AS ENUM ('S', 'M')
 CREATE TYPE rm_empty.size AS ENUM ('S', 'M')
 CREATE TYPE rm_empty.both AS (x int, y mood)
 CREATE TYPE rm_empty.span AS RANGE (subtype = int)
+CREATE CAST (varchar AS mood) WITH INOUT
 ALTER TYPE pair ADD ATTRIBUTE z int
 ALTER TYPE mood ADD VALUE 'fine'
 ALTER TYPE mood RENAME VALUE 'ok' TO 'fine'

@@ -10,6 +10,7 @@ import difflib
 import subprocess
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 from tests.oracle import Oracle, client
@@ -69,11 +70,7 @@ CREATE TYPE place AS (street text COLLATE "C", number positive, felt mood);
 CREATE TYPE floatrange AS RANGE (subtype = float8, subtype_diff = float8mi);
 CREATE FUNCTION gap(interval, interval) RETURNS float8 IMMUTABLE LANGUAGE sql AS 'SELECT 1';
 CREATE TYPE waits AS RANGE (subtype = interval, subtype_diff = gap);
-CREATE FUNCTION worth(mood) RETURNS money IMMUTABLE LANGUAGE sql AS 'SELECT 1';
-CREATE CAST (mood AS money) WITH FUNCTION worth AS ASSIGNMENT;
-CREATE CAST (varchar AS mood) WITH INOUT AS IMPLICIT;
-COMMENT ON CAST (varchar AS mood) IS 'for the ORM';
-CREATE TABLE fees (m mood CHECK (m::money > '0'), fee money DEFAULT '1000', w waits);
+CREATE TABLE fees (fee money DEFAULT '1000', w waits);
 INSERT INTO fees (w) VALUES ('[1 day,)');
 CREATE TYPE moods AS RANGE (subtype = mood, multirange_type_name = many_moods);
 CREATE TABLE span (f floatrange DEFAULT floatrange(1, 2), m floatmultirange, w moods, w2 many_moods, \
@@ -238,7 +235,7 @@ def dump(target: Oracle | Server, *arguments: str) -> str:
 def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
     run("psql", oracle, "--quiet", "--set=ON_ERROR_STOP=1", script=SCHEMA)
     original = dump(oracle, "--schema=dumped")
-    assert original.count("\nCOPY ") == 8
+    assert original.count("\nCOPY ") == 9
     run("psql", boreal, "--quiet", "--set=ON_ERROR_STOP=1", script=f"DROP SCHEMA IF EXISTS dumped CASCADE;\n{original}")
     restored = dump(boreal, "--schema=dumped")
     assert not "\n".join(
@@ -264,6 +261,27 @@ def test_created_or_restored(boreal: Server, oracle: Oracle, schema: str, statem
         assert dump(boreal, f"--schema={schema}").splitlines() == original.splitlines()
         assert run("psql", boreal, "-Atc", "SELECT count(*) FROM pg_index WHERE NOT indisvalid") == "0\n"
         run("psql", boreal, *options, script=removal)
+
+
+def test_casts(boreal: Server, oracle: Oracle) -> None:
+    """Only the dump of a whole database has casts. The table needs one whose function is created later."""
+    script = """
+        CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE fees (m mood);
+        CREATE FUNCTION worth(mood) RETURNS money IMMUTABLE LANGUAGE sql AS 'SELECT 1';
+        CREATE CAST (mood AS money) WITH FUNCTION worth AS IMPLICIT; ALTER TABLE fees ADD CHECK (m > 0::money);
+        CREATE CAST (varchar AS mood) WITH INOUT AS ASSIGNMENT; COMMENT ON CAST (varchar AS mood) IS 'for the ORM';
+        CREATE CAST (varchar AS json) WITHOUT FUNCTION;
+    """
+    dumps = []
+    for server in (oracle, boreal):
+        own = f"--dbname={make_conninfo(server.dsn, dbname='dumped_casts')}"
+        run("psql", server, script="CREATE DATABASE dumped_casts")
+        run("psql", server, own, "--set=ON_ERROR_STOP=1", script=script)
+        script = run("pg_dump", server, own)
+        dumps.append([line for line in script.splitlines() if not line.startswith(("--", "\\"))])
+        run("psql", server, script="DROP DATABASE dumped_casts WITH (FORCE)")
+    assert script.count("\nCREATE CAST") == 3
+    assert dumps[1] == dumps[0]
 
 
 def test_publications(oracle: Oracle) -> None:

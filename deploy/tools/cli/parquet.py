@@ -109,6 +109,10 @@ def _conversion(client: Client, relation: str, column: dict[str, Any]) -> tuple[
     if element == oids.NUMERIC:
         inner = _decimal(client, f"{relation} t, pg_catalog.unnest(t.{name}) u (element)", "u.element", column)
     sent = f"pg_catalog.to_json({name}::pg_catalog.text[])"
+    if element >= oids.FIRST_USER_OID:  # The type's owner can define its cast to text, which must not run as this role.
+        text = "CASE WHEN e IS DISTINCT FROM NULL THEN pg_catalog.concat(e) END"
+        texts = f"SELECT {text} FROM (SELECT pg_catalog.unnest({name})) u (e)"
+        sent = f"CASE WHEN {name} IS NOT NULL THEN pg_catalog.to_json(ARRAY({texts})) END"
     return sent, f"""list_transform(from_json_strict(x, '["VARCHAR"]'), lambda x: {inner})"""
 
 

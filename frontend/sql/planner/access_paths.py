@@ -159,7 +159,7 @@ def stripped(expression: logical.Expression) -> logical.Expression:
         operand = expression.operand
         strings = expression.path.method == "binary" and {expression.type, operand.type} <= _STRINGS
         wider = _INTEGER_WIDTHS.get(operand.type, 9) < _INTEGER_WIDTHS.get(expression.type, 0)
-        if not (strings or wider):
+        if not (strings or wider) or expression.path.is_defined:
             break
         expression = operand
     return expression

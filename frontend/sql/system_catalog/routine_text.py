@@ -109,8 +109,8 @@ class _Speller:
             node = self._parameter(node, value, is_qualified=has_tables)
         for operand in expressions_of(parent) if isinstance(parent, _SHOW_CASTS) else ():
             if isinstance(operand, logical.Cast) and operand.implicit:
-                inner = expressions_of(operand.operand) if operand.path.function else [operand.operand]
-                if [id(each) for each in inner] == [id(value)]:
+                inputs = expressions_of(operand.operand) if operand.path.function else [operand.operand]
+                if [id(each) for each in inputs] == [id(value)]:
                     return self._cast(node, operand.type)
         return node
 

@@ -80,6 +80,7 @@ CREATE CAST (mood AS text) WITH FUNCTION shout AS ASSIGNMENT;
 SELECT m::text FROM diary WHERE id = 1;
 INSERT INTO early VALUES ('glad') RETURNING t, early_body(m), m::text, m || '!', quote_literal(m), concat(m), m::varchar, '{sad,NULL}'::mood[]::text[];
 SELECT v.m, e.m::text FROM early_view v, early e;
+SELECT CASE WHEN pg_typeof(COALESCE(m, NULL)) OPERATOR(pg_catalog.<) 16384 THEN m::text WHEN m IS DISTINCT FROM NULL THEN concat(m) END FROM early;
 CREATE INDEX ON early ((m::text));
 CREATE VIEW late_view AS SELECT m::text FROM early;
 DROP FUNCTION shout;
@@ -106,7 +107,7 @@ DROP ROLE cast_user;
 DROP FUNCTION shout CASCADE;
 SELECT m::text FROM diary WHERE id = 1;
 -- Rows, type modifiers and domains.
-CREATE FUNCTION describe(diary, int, bool) RETURNS varchar RETURN format('%s %s %s', $1.id, $2, $3);
+CREATE FUNCTION describe(diary, int, bool) RETURNS varchar LANGUAGE plpgsql AS $$ BEGIN RETURN format('%s %s %s', ($1).id, $2, $3); END $$;
 CREATE CAST (diary AS varchar) WITH FUNCTION describe AS ASSIGNMENT;
 UPDATE diary SET note = diary WHERE id = 1 RETURNING note, diary::varchar(20);
 DROP CAST (diary AS varchar);

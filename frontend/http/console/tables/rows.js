@@ -11,7 +11,10 @@ const PAGE_LENGTH = 50;
 
 // Triggers need the role's search path, so the statements name the schema of every type and operator.
 const EQUALS = "OPERATOR(pg_catalog.=)";
-const textOf = ({ quoted }) => `t.${quoted}::pg_catalog.text`;
+// The owner of a type can define its cast to text, which must not run as this role. COALESCE gives a domain's base type.
+const textOf = ({ quoted }) => `CASE
+  WHEN pg_catalog.pg_typeof(COALESCE(t.${quoted}, NULL)) OPERATOR(pg_catalog.<) 16384 THEN t.${quoted}::pg_catalog.text
+  WHEN t.${quoted} IS DISTINCT FROM NULL THEN pg_catalog.concat(t.${quoted}) END`;
 // A primary key is not unique among the tables that inherit from its table.
 const targetOf = ({ kind, qualified }) => `${kind === "r" ? "ONLY " : ""}${qualified} AS t`;
 const readable = (table) => table.columns.filter((column) => column.may_read);

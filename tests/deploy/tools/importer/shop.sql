@@ -1,6 +1,8 @@
 -- A source with every kind of table that needs care. What follows the line "-- changes" runs during the import.
 CREATE SCHEMA "Odd % schema";
 CREATE TYPE mood AS ENUM ('sad', 'glad');
+CREATE CAST (varchar AS mood) WITH INOUT AS IMPLICIT;
+CREATE TYPE waits AS RANGE (subtype = interval);
 CREATE DOMAIN positive AS int CHECK (VALUE > 0);
 CREATE TABLE customer (
     id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -14,7 +16,10 @@ ALTER TABLE customer DROP dropped, ALTER notes SET STORAGE EXTERNAL;
 CREATE TABLE purchase (
     id serial PRIMARY KEY,
     customer int REFERENCES customer ON UPDATE CASCADE ON DELETE CASCADE,
-    amount positive
+    amount positive,
+    fee money DEFAULT -1234.5,
+    wait waits DEFAULT '[1 day,)',
+    mood mood DEFAULT 'sad'::varchar
 );
 CREATE INDEX ON purchase (customer);
 COMMENT ON INDEX purchase_customer_idx IS 'for cascades';
