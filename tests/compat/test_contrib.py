@@ -55,7 +55,7 @@ _MEMBERS = """
 """
 
 REFUSED_FUNCTIONS = {
-    "cash_dist", "daitch_mokotoff", "pgp_key_id", "pgp_pub_decrypt", "pgp_pub_decrypt_bytea",
+    "daitch_mokotoff", "pgp_key_id", "pgp_pub_decrypt", "pgp_pub_decrypt_bytea",
     "pgp_pub_encrypt", "pgp_pub_encrypt_bytea", "querytree", "system_rows",
 }  # fmt: skip
 """The functions that are in pg_proc, but cannot be called."""

@@ -59,7 +59,7 @@ def test_the_optional_languages_of_postgresql_are_unsupported(boreal: Server, sq
 UNSUPPORTED = [
     "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
     "EXECUTE 'CREATE TEMP TABLE heir () INHERITS (pg_class)'",
-    "PERFORM '1'::xml",
+    "PERFORM 'a' ~ '(?b)a'",
     "PERFORM pg_input_is_valid('[0:1]={1,2}', 'int[]')",
     "ALTER TABLE t ADD s information_schema.sql_identifier",
     "PERFORM NULL::pg_class",

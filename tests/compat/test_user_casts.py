@@ -86,9 +86,16 @@ def test_unsupported_casts(dsn: str) -> None:
 def test_change_streams_use_output_functions(dsn: str) -> None:
     with connect(dsn) as connection:
         connection.execute(f"{CAST}; CREATE TYPE waits AS RANGE (subtype = interval)")
-        connection.execute("CREATE TABLE fees (fee money PRIMARY KEY, w waits, m mood)")
-        connection.execute("SELECT pg_create_logical_replication_slot('casts', 'test_decoding')")
+        connection.execute(
+            "CREATE TABLE fees (fee money PRIMARY KEY, w waits, m mood); CREATE PUBLICATION p FOR TABLE fees"
+        )
+        connection.execute("SELECT pg_create_logical_replication_slot('casts', 'pgoutput')")
         connection.execute("INSERT INTO fees VALUES (1.5, '[01:00,)', 'sad')")
-        changes = connection.execute("SELECT data FROM pg_logical_slot_get_changes('casts', NULL, NULL)").fetchall()
+        changes = connection.execute(
+            "SELECT data FROM pg_logical_slot_get_binary_changes('casts', NULL, NULL, "
+            "'proto_version', '1', 'publication_names', 'p')"
+        ).fetchall()
         connection.execute("SELECT pg_drop_replication_slot('casts')")
-    assert changes[1][0].split("'")[1::2] == ["$1.50", "[01:00:00,)", "sad"]
+    assert changes[-2][0].endswith(
+        b"".join([b"t" + len(each).to_bytes(4) + each for each in (b"$1.50", b"[01:00:00,)", b"sad")])
+    )
