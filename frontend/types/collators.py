@@ -32,6 +32,7 @@ from frontend.types import oids
 from frontend.types.arrays import array_key
 from frontend.types.character_types import NAMED, CharacterType, character_type, icu, is_c, is_c_utf8
 from frontend.types.json_types import COMPARED_LENGTH_MAX, compare_jsonb, jsonb_key
+from frontend.types.keyed_bounds import set_collated_encoder
 from frontend.types.records import field_types
 from frontend.types.registry import element_type, hash_key, sort_key
 from storage.catalog.objects import C_LOCALE, Locale
@@ -334,6 +335,20 @@ def collator_of(locale: Locale | None) -> Collator | None:
     if locale is None or (is_c(locale.collate) and is_c(locale.ctype) and not locale.icu and not locale.folding):
         return None
     return Collator(locale)
+
+
+def _bound_encoder(form: int, locale: Locale) -> Callable[[Any], bytes]:
+    if locale.version != icu_version():
+        raise SqlError(
+            "55000",
+            "a range type has a collation version mismatch",
+            detail=f"It was created with ICU {locale.version}, but this node has ICU {icu_version()}.",
+            hint="Create a new range type, and convert the columns to it through text.",
+        )
+    return Collator(locale).encoder(form)
+
+
+set_collated_encoder(_bound_encoder)
 
 
 def row_collator(default: Locale, fields: tuple[Collator | None, ...]) -> Collator | None:

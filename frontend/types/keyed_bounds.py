@@ -16,7 +16,6 @@ from typing import Any
 
 from msgspec import msgpack
 
-from frontend.errors import SqlError
 from frontend.types.interface import TypeBehavior
 from storage.catalog.objects import Column, Locale, UserRange
 from storage.catalog.type_oids import form_of
@@ -24,8 +23,15 @@ from storage.encoding.keys import value_encoder
 from storage.encoding.rows import decode_value, encode_value
 
 KeyedBound = tuple[bytes, bytes, bytes]
+CollatedEncoder = Callable[[int, Locale], Callable[[Any], bytes]]
 
 _decode_order = msgpack.Decoder(tuple[int, Locale | None]).decode
+_collated_encoders: list[CollatedEncoder] = []
+
+
+def set_collated_encoder(find: CollatedEncoder) -> None:
+    """Install the function that gives the key encoder of a form and locale. Collators belong to a higher layer."""
+    _collated_encoders[:] = [find]
 
 
 def order_of(record: UserRange) -> bytes:
@@ -36,17 +42,8 @@ def order_of(record: UserRange) -> bytes:
 @lru_cache(256)
 def bound_maker(order: bytes) -> Callable[[Any], KeyedBound]:
     """Return the function from a value to its bound. Raise 55000 if the keys are those of another version of ICU."""
-    from frontend.types.collators import Collator, icu_version  # It needs the registry, which imports this module.
-
     form, locale = _decode_order(order)
-    if locale is not None and locale.version != icu_version():
-        raise SqlError(
-            "55000",
-            "a range type has a collation version mismatch",
-            detail=f"It was created with ICU {locale.version}, but this node has ICU {icu_version()}.",
-            hint="Create a new range type, and convert the columns to it through text.",
-        )
-    key = value_encoder(form) if locale is None else Collator(locale).encoder(form)
+    key = value_encoder(form) if locale is None else _collated_encoders[0](form, locale)
     column = Column(number=1, name="", type=form)
     return lambda value: (key(value), order, encode_value(value, column))
 

@@ -21,6 +21,7 @@ from psycopg import errors
 from psycopg.types.range import Range, RangeInfo, register_range
 
 from frontend.errors import SqlError
+from frontend.types.collators import icu_version
 from frontend.types.keyed_bounds import bound_maker
 from frontend.types.trigrams import ascii_only, indexed_trigrams, similar_prefixes, similar_trigrams, trigrams
 from storage.catalog.objects import Locale
@@ -96,7 +97,7 @@ def test_ranges_over_text_follow_their_collation(connection: Connection) -> None
 
 def test_range_bounds_need_their_version_of_icu() -> None:
     with pytest.raises(SqlError, match="collation version mismatch"):
-        bound_maker(msgpack.encode((25, Locale(icu="en", version="1.0"))))
+        bound_maker(msgpack.encode((25, Locale(icu="en", version=f"{icu_version()}.1"))))
 
 
 def test_c_is_the_order_of_the_bytes(connection: Connection) -> None:
