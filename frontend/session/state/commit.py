@@ -64,6 +64,8 @@ class SessionCommit:
         "registration",
     )  # fmt: skip
 
+    _done: Done  # set when a commit begins to wait
+
     def __init__(
         self, block: Block, services: Services, settings: Settings, modes: TransactionModes, participants: Participants
     ) -> None:
@@ -75,7 +77,6 @@ class SessionCommit:
         self.may_retry = False
         self.blocked_by: LockConflict | None = None
         self.registration: Registration | None = None
-        self._done: Done | None = None
         self._proposed_at = 0.0
         self._provenance: Provenance = NO_PROVENANCE
         self._metadata = b""
@@ -191,13 +192,11 @@ class SessionCommit:
     def _apply_temporary_rows(self) -> None:
         """Apply committed temporary-table rows, one batch per event loop iteration, then end the transaction."""
         block = self._block
-        done = self._done
-        assert done is not None
         if block.temporary is not None and not block.temporary.store_batch():
             asyncio.get_running_loop().call_soon(self._apply_temporary_rows)
             return
         block.end(True)
-        done(None)
+        self._done(None)
 
     def _lock_for_commit(self, transaction: Transaction) -> bool:
         """Lock the rows of an optimistic transaction, and return whether that needs an answer of another node."""
@@ -242,15 +241,13 @@ class SessionCommit:
 
     def _decided(self, verdict: Verdict, busy: LockConflict | None = None) -> None:
         block = self._block
-        done = self._done
-        assert done is not None
         if verdict.outcome == 0:
             self._services.committer.commits.observe(monotonic() - self._proposed_at)
             if block.temporary is not None:
                 self._apply_temporary_rows()
                 return
             block.end(True)
-            done(None)
+            self._done(None)
         else:
             transaction = block.transaction
             if self.registration is not None:
@@ -289,7 +286,6 @@ class SessionCommit:
             self._block.transaction.proposed = False  # A connection that is closing must not wait for the verdict.
         if failure is not None:
             error = as_sql_error(failure, self._block.session.context.backend_pid)
-        assert self._done is not None
         self._done(error)
 
     def error_for(self, verdict: Verdict) -> SqlError:
