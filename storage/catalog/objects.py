@@ -808,7 +808,9 @@ class UserRange(Record, frozen=True, kw_only=True, tag="range"):
         subtype, collation: Type OID and collation of the bounds.
         multirange: OID of the corresponding multirange type, which has its own record.
         operator_class: OID of the operator class that orders the bounds.
-        difference: OID of the SUBTYPE_DIFF function, or 0 for none. Kept for display only.
+        difference: OID of the SUBTYPE_DIFF function, or 0 for none. It is never called.
+        has_keyed_bounds: The bounds carry their sort keys (`frontend.types.keyed_bounds`).
+        locale: The locale of those keys, or None if they are the subtype's own.
     """
 
     schema: int
@@ -817,6 +819,8 @@ class UserRange(Record, frozen=True, kw_only=True, tag="range"):
     operator_class: int
     collation: int = 0
     difference: int = 0
+    has_keyed_bounds: bool = False
+    locale: Locale | None = None
 
 
 class UserMultirange(Record, frozen=True, kw_only=True, tag="multirange"):
@@ -824,6 +828,21 @@ class UserMultirange(Record, frozen=True, kw_only=True, tag="multirange"):
 
     schema: int
     range: int
+
+
+class UserCast(Record, frozen=True, kw_only=True, tag="cast"):
+    """A cast from CREATE CAST. Its `name` is empty, and the owners of its types take the place of its owner.
+
+    Attributes:
+        function, context, method: As in pg_cast.
+    """
+
+    database: int
+    source_type: int
+    target_type: int
+    function: int
+    context: str
+    method: str
 
 
 class ExtensionType(Record, frozen=True, kw_only=True, tag="extension type"):
@@ -1049,7 +1068,7 @@ TextSearchObject = TextSearchDictionary | TextSearchConfiguration
 
 Member = Routine | Collation | TextSearchObject | ExtendedStatistics
 Relation = Table | View | Index | Sequence
-DatabaseMember = Schema | Publication | Extension | EventTrigger
+DatabaseMember = Schema | Publication | Extension | EventTrigger | UserCast
 """The records that store the OID of their database."""
 CatalogObject = DatabaseMember | Relation | MaterializedView | Role | Database | UserType | Member
 
@@ -1065,7 +1084,9 @@ class Traits(NamedTuple):
     """
 
     system_catalog: str
-    family: Literal["relation", "type", "member", "schema", "extension", "publication", "event trigger", "shared"]
+    family: Literal[
+        "relation", "type", "member", "schema", "extension", "publication", "cast", "event trigger", "shared"
+    ]
     acl_kind: Literal["table", "sequence", "schema", "database", "function", "type"] = "table"
     record_format: int = 0
 
@@ -1074,6 +1095,7 @@ TRAITS: dict[type[Record], Traits] = {
     **dict.fromkeys((Table, MaterializedView, View, Index), Traits("pg_class", "relation")),
     **dict.fromkeys(get_args(UserType), Traits("pg_type", "type", "type")),
     Sequence: Traits("pg_class", "relation", "sequence"),
+    UserCast: Traits("pg_cast", "cast"),
     Routine: Traits("pg_proc", "member", "function"),
     Collation: Traits("pg_collation", "member"),
     TextSearchDictionary: Traits("pg_ts_dict", "member"),

@@ -78,6 +78,7 @@ REFUSED = [
     *_statement("CompositeType", "CREATE TYPE x AS (a int)"),
     *_statement("Define", 'CREATE COLLATION x FROM "C"'),
     *_statement("AlterCollation", 'ALTER COLLATION "C" REFRESH VERSION'),
+    *_statement("CreateCast", "CREATE CAST (date AS uuid) WITH INOUT"),
     *_statement("CreateRange", "CREATE TYPE x AS RANGE (subtype = int)"),
     *_statement("CreatePublication", "CREATE PUBLICATION p FOR ALL TABLES"),
     *_statement("Createdb", "CREATE DATABASE x"),
@@ -154,7 +155,8 @@ REFUSED = [
         Refused(f"CREATE TABLE x (a {name})", "0A000", f"datatype {name} not supported", is_supported)
         for is_supported, names in (
             (True, ("text[]", "integer[]", "inet", "cidr", "macaddr", "int4range", "bit", "pg_lsn", "tsvector")),
-            (False, ("money", "xml", "point")),
+            (True, ("money",)),
+            (False, ("xml", "point")),
         )
         for name in names
     ],

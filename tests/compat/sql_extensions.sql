@@ -60,6 +60,9 @@ SELECT extname, deptype, pg_describe_object(classid, objid, 0) FROM pg_depend JO
     WHERE extname <> 'plpgsql' ORDER BY 1, 2, 3;
 DROP TABLE mq.settings CASCADE;
 DROP FUNCTION twice;
+CREATE CAST (text AS level) WITH INOUT;
+ALTER EXTENSION base ADD CAST (text AS level);
+DROP CAST (text AS level);
 DROP FUNCTION tell;
 DROP EXTENSION base;
 DROP SCHEMA mq;

@@ -68,6 +68,9 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     catalog = context.catalog
     yield from text_search_dependencies(catalog)
     yield from routine_dependencies(catalog)
+    for cast in catalog.casts.values():
+        used = (TYPE_OID, cast.source_type), (TYPE_OID, cast.target_type), (PROC_OID, cast.function)
+        yield from [(class_of(cast), cast.oid, 0, kind, oid, 0, "n") for kind, oid in used if oid >= FIRST_USER_OID]
     for default in catalog.database.default_acls:
         if default.schema:
             yield (_DEFAULT_ACL_OID, default_acl_oid(default), 0, NAMESPACE_OID, default.schema, 0, "a")
@@ -90,8 +93,9 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                         yield (CLASS_OID, item.relation, attribute.number, TYPE_OID, attribute.type, 0, "n")
             if isinstance(item, UserMultirange):
                 yield (TYPE_OID, item.oid, 0, TYPE_OID, item.range, 0, "i")
-            if isinstance(item, UserRange) and is_user_type(item.subtype):
-                yield (TYPE_OID, item.oid, 0, TYPE_OID, item.subtype, 0, "n")
+            if isinstance(item, UserRange):
+                used = (TYPE_OID, item.subtype), (PROC_OID, item.difference), (COLLATION_OID, item.collation)
+                yield from [(TYPE_OID, item.oid, 0, kind, oid, 0, "n") for kind, oid in used if oid >= FIRST_USER_OID]
             if isinstance(item, Domain):
                 if is_user_type(item.type):
                     yield (TYPE_OID, item.oid, 0, TYPE_OID, item.type, 0, "n")

@@ -42,6 +42,7 @@ from storage.catalog.objects import (
     Publication,
     Routine,
     Table,
+    UserCast,
     UserType,
     View,
     is_temporary,
@@ -123,6 +124,9 @@ def identities(catalog: Catalog, item: CatalogObject) -> Iterator[Entry]:
     whole = _named(item.kind_name, *_names(catalog, item))
     if isinstance(item, Routine):
         whole = _routine(catalog, whole, item.signature)
+    elif isinstance(item, UserCast):
+        source, target = _type_text(catalog, item.source_type), _type_text(catalog, item.target_type)
+        whole = Identity("cast", None, None, f"({source} AS {target})", [source], [target])
     if not isinstance(item, UserType):
         yield address_of(item), whole
     if isinstance(item, UserType | Table | View):

@@ -28,6 +28,7 @@ from frontend.sql.ddl.grants import privileges
 from frontend.sql.ddl.kinds import KINDS, RecordKind, implements
 from frontend.sql.ddl.tables import views
 from frontend.sql.ddl.types import domains, user_types
+from frontend.sql.ddl.types.casts import find_owned_cast
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from frontend.sql.system_catalog.extension_files import Control, ExtensionFiles, check_name, find_files
@@ -344,7 +345,9 @@ def _find_member(environment: DdlEnvironment, named: ast.Comment) -> CatalogObje
     refusal = SqlError("42P17", "cannot add an object of this type to an extension")
     if named.kind in ("database", "role"):
         raise refusal
-    if named.function is not None and named.names:
+    if named.function is not None:
+        if named.kind == "cast":
+            return find_owned_cast(environment, named.function)
         return require_routine(environment, named.kind, named.function, "ALTER EXTENSION")
     if isinstance(kind := KINDS.get(named.kind), RecordKind):
         item: CatalogObject = kind.find_owned(environment, named.names)
