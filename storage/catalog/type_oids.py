@@ -32,8 +32,8 @@ TEXT, RECORD, ENUM = 25, 2249, 3500
 PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE, CUBE = range(9000, 9016, 2)
 """Pseudo-OIDs of forms that have no built-in PostgreSQL type. No real type has these OIDs.
 
-They stand for ranges of floats, strings or bytes, multiranges of those, case-insensitive text, hstore, and the
-types of pgvector, ltree and cube.
+They stand for ranges of floats, strings, bytes or keyed bounds, multiranges of those, case-insensitive text, hstore,
+and the types of pgvector, ltree and cube.
 """
 
 # (type OID, array type OID). Positions in this tuple are encoded in OIDs on disk, so only append, up to 48 entries. The
@@ -52,6 +52,8 @@ _PAIRS: tuple[tuple[int, int], ...] = (
 ALIKE: dict[int, int] = {
     **dict.fromkeys((19, 114, 142, 1043, 2970, 4072, 5038), TEXT),
     **dict.fromkeys((24, 28, 29, 2202, 2203, 2204, 2205, 2206, 3734, 3769, 4089, 4096, 4191), 26),
+    790: 20,
+    791: 1016,
     **dict.fromkeys((650, 774, 829), 869),
     **dict.fromkeys((1003, 199, 143, 1015, 2949, 4073, 5039), 1009),
     **dict.fromkeys((1008, 1011, 1012, 2207, 2208, 2209, 2210, 2211, 3735, 3770, 4090, 4097, 4192), 1028),
@@ -106,17 +108,14 @@ def type_oid(kept_as: int, number: int) -> int:
     return USER_BIT | _FORMS[ALIKE.get(form, form)] << _FORM_SHIFT | number
 
 
-def range_forms(subtype: int) -> tuple[int, int]:
+def range_forms(subtype: int) -> tuple[int, int] | None:
     """Return the OIDs of the built-in (range, multirange) types that represent ranges over `subtype`.
 
     They are pseudo-OIDs if PostgreSQL has no suitable range type. Pass each to `type_oid` to compute the OID of a new
-    user-defined range or multirange type.
-
-    Raises:
-        KeyError: Ranges of this subtype are not supported.
+    user-defined range or multirange type. None means that the bounds must carry their sort keys.
     """
     form = form_of(subtype)
-    return _RANGE_FORMS[ALIKE.get(form, form)]
+    return _RANGE_FORMS.get(ALIKE.get(form, form))
 
 
 def number_of(oid: int) -> int:

@@ -64,8 +64,8 @@ REFUSED: dict[str, list[str]] = {
         "COMMENT ON COLUMN pg_am.oid IS 'x'",
         "REINDEX TABLE pg_am",
     ],
-    "Range types over text with a collation other than `C`": [
-        "CREATE TYPE x AS RANGE (subtype = text, collation = unicode)"
+    "Range types over rows, `jsonb`, `hstore`, text search types and vectors": [
+        f"CREATE TYPE x AS RANGE (subtype = {name})" for name in ("page_t", "jsonb", "tsvector")
     ],
     "Functions in languages other than SQL and PL/pgSQL, and [a few features of routines](routines.md#not-supported)": [
         "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
@@ -74,12 +74,10 @@ REFUSED: dict[str, list[str]] = {
         "CREATE AGGREGATE page_a (int ORDER BY int) (SFUNC = int4pl, STYPE = int)",
         "DO $$ BEGIN COPY page_t TO STDOUT; END $$",
     ],
-    "User-defined operators, operator classes and casts": [
+    "User-defined operators and operator classes": [
         "CREATE OPERATOR CLASS page_ops FOR TYPE int USING btree AS OPERATOR 1 <",
         "DROP OPERATOR + (int, int)",
-        "DROP CAST (int AS int8)",
         "CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int)",
-        "CREATE CAST (int AS text) WITH INOUT",
     ],
     "Foreign tables": ["CREATE FOREIGN TABLE x (a int) SERVER s"],
     "Tablespaces": ["CREATE TABLESPACE x LOCATION '/tmp'"],
@@ -121,9 +119,9 @@ REFUSED: dict[str, list[str]] = {
         "CREATE UNIQUE INDEX ON page_t (to_tsvector('simple', 'a' || a::text))",
         "CREATE TABLE x (a tsquery) PARTITION BY LIST (a)",
     ],
-    "`pg_identify_object()` and the other functions for object addresses, except `pg_describe_object()`": [
-        "SELECT pg_identify_object('pg_class'::regclass, 'page_t'::regclass, 0)",
-        "SELECT pg_identify_object_as_address('pg_class'::regclass, 'page_t'::regclass, 0)",
+    "`pg_get_object_address()`, and `pg_identify_object()` for system relations and some other built-in objects": [
+        "SELECT pg_identify_object('pg_class'::regclass, 'pg_am'::regclass, 0)",
+        "SELECT pg_identify_object_as_address('pg_class'::regclass, 'pg_am'::regclass, 0)",
         "SELECT pg_get_object_address('table', '{page_t}', '{}')",
     ],
     "Rules": ["CREATE RULE page_r AS ON INSERT TO page_t DO INSTEAD NOTHING"],
@@ -133,10 +131,7 @@ REFUSED: dict[str, list[str]] = {
     ],
     "Basic regular expressions (BREs)": ["SELECT 'a' ~ '(?b)a'"],
     "Variable-width lookbehind in regular expressions": ["SELECT 'ab' ~ '(?<=a+)b'"],
-    "The types `xml` and `money`": [
-        "CREATE TABLE x (a xml)",
-        "CREATE TABLE x (a money)",
-    ],
+    "The type `xml`": ["CREATE TABLE x (a xml)"],
     "`COPY` with a server-side file or program": ["COPY page_t TO '/tmp/x'", "COPY page_t FROM PROGRAM 'true'"],
     "`COPY FROM … WHERE`": ["COPY page_t FROM STDIN WHERE a > 1"],
     "Physical replication": ["SELECT pg_create_physical_replication_slot('s')"],

@@ -19,6 +19,7 @@ from frontend.sql.ddl.arguments.routine_names import find_function
 from frontend.sql.ddl.command_tags import event_tag
 from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.kinds import KINDS, RecordKind
+from frontend.sql.ddl.types.casts import find_owned_cast
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.identities import Identity, address_of, identities
@@ -165,7 +166,9 @@ def _named(environment: DdlEnvironment, node: ast.Statement, tag: str) -> Addres
     match node:
         case ast.AlterRoutine():
             return PROC_OID, find_function(environment, kind, node.signature).oid, 0
-        case ast.Comment() if node.function is not None and node.function.names:
+        case ast.Comment(kind="cast") if node.function is not None:
+            return address_of(find_owned_cast(environment, node.function))
+        case ast.Comment() if node.function is not None:
             return PROC_OID, find_function(environment, kind, node.function).oid, 0
         case ast.Comment() if kind in _PARTS:
             return _part(catalog, _holder(environment, parts[:-1], kind), kind, parts[-1])

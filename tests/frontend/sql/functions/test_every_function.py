@@ -45,6 +45,7 @@ VALUES: dict[str, list[str]] = {
     "oid": ["1259::oid", "10::oid", "23::oid"],
     "xid": ["'5'::xid", "'7'::xid"],
     "xid8": ["'5'::xid8", "'7'::xid8"],
+    "money": ["'1234.56'::money", "'-0.05'::money"],
     "pg_snapshot": ["'3:9:5,6'::pg_snapshot", "'6:6:'::pg_snapshot"],
     "txid_snapshot": ["'3:9:5,6'::txid_snapshot", "'6:6:'::txid_snapshot"],
     "cid": ["'5'::cid"],
@@ -205,6 +206,9 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "lastval": ("nextval('counter') = lastval()",),
     "nextval": ("nextval('counter')",),
     "pg_column_is_updatable": ("pg_column_is_updatable('every', 1::int2, true)",),
+    "pg_extension_update_paths": ("(select count(*) from pg_extension_update_paths('plpgsql'))",),
+    "pg_identify_object": ("pg_identify_object('pg_class'::regclass, 'every'::regclass, 1)",),
+    "pg_identify_object_as_address": ("pg_identify_object_as_address('pg_type'::regclass, 'mood[]'::regtype, 0)",),
     "pg_describe_object": ("pg_describe_object('pg_class'::regclass, 'every'::regclass, 0)",),
     "pg_get_expr": (
         "(select pg_get_expr(adbin, adrelid) from pg_attrdef where adrelid = 'every'::regclass)",
