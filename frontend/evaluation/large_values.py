@@ -107,7 +107,7 @@ def value_bytes(value: Any) -> int:
     if not isinstance(value, (list, tuple)):
         return 0
     size = _CONTAINER_BYTES + ELEMENT_BYTES * len(value)
-    if kind is list:  # Its elements have one type.
+    if isinstance(value, list):  # Its elements have one type.
         kind = type(next(filter(None, value), None))
         if kind is str or kind is bytes:
             return size + sum(map(len, filter(None, value)))

@@ -42,7 +42,7 @@ PREEMPTIBLE = frozenset(
         "frontend.settings", "frontend.sql", "frontend.types",
         "storage.catalog.catalog", "storage.catalog.dependencies", "storage.catalog.objects",
         "storage.catalog.maps", "storage.catalog.partitions", "storage.catalog.publications",
-        "storage.catalog.differences", "storage.catalog.type_oids",
+        "storage.catalog.differences", "storage.catalog.type_oids", "storage.encoding.arrays",
         "storage.encoding.ascii_case", "storage.encoding.keys", "storage.encoding.records", "storage.encoding.rows",
         # Measuring sizes. The functions that write are called only by the storage view, which is not preemptible.
         "storage.encoding.versions", "storage.mvcc.logical_sizes",

@@ -24,6 +24,7 @@ from frontend.access.privileges import (
 )
 from frontend.evaluation.context import plain_context
 from frontend.sql.plan.required_privileges import check_functions
+from frontend.types.arrays import map_elements
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CompositeType, Domain, Field, Role, Schema, Table
 from storage.catalog.partitions import ancestors
 from storage.catalog.type_oids import element_of
@@ -115,7 +116,7 @@ class AttributeMasks:
 
         def mask(value: Any) -> Any:
             if isinstance(value, list):
-                return [*map(mask, value)]
+                return map_elements(mask, value)
             return value and type(value)([each(v) if each else v for each, v in zip(masks, value, strict=True)])
 
         return mask if any(masks) else None

@@ -1,34 +1,33 @@
 """Arrays of any element type: the text format and its quoting rules, the binary format, and ordering.
 
-A value is a list, with None for NULL elements. Additional dimensions are nested lists of equal length. Lower bounds are
-always 1, so `[1:2]={1,2}` is accepted and `[2:3]={1,2}` is rejected.
+A value is a list, with None for NULL elements. Additional dimensions are nested lists of equal length. An array with a
+lower bound other than 1 is a `ShiftedArray`. A function that builds a new list resets the bounds to 1, unless it calls
+`with_bounds` or `with_bounds_of`.
 """
 
 from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import atoi
 from frontend.types.interface import TypeBehavior, malformed_binary
 from storage.catalog.objects import FIRST_USER_OID
+from storage.encoding.arrays import ShiftedArray
 
 DIMENSIONS_MAX = 6
 ELEMENTS_MAX = 134_217_727
 """Maximum number of elements in an array (PostgreSQL's MaxArraySize). Exceeding it raises 54000."""
+SUBSCRIPTS_END = 2**31 - 1
+"""All subscripts of an array are less than this."""
 _NUMBERS = re.compile(r"\{[-+.,0-9eE]{1,500000}\}")
 _BOUNDS = re.compile(r"[ \t\n\v\f\r]*\[([+-]?[0-9]+)(?::([+-]?[0-9]+))?\]")
-
-
-def unsupported_lower_bound() -> SqlError:
-    """Build the 0A000 error for an array that would not start at subscript 1."""
-    return unsupported("an array whose lower bound is not 1")
 
 
 def _malformed(text: str, detail: str) -> SqlError:
@@ -40,7 +39,7 @@ def parse_array(
 ) -> list[Any]:
     """Parse an array literal. `element` parses one element's text, and `null` is called for each NULL.
 
-    Raises 22P02 for a malformed literal and 0A000 for a lower bound other than 1.
+    Raises 22P02 for a malformed literal.
     """
     if delimiter == "," and _NUMBERS.fullmatch(text) and all(texts := text[1:-1].split(",")):
         return [*map(element, texts)]  # Drivers send embeddings in this form.
@@ -50,8 +49,7 @@ def parse_array(
         first, last = (atoi(match[1]), atoi(match[2])) if match[2] is not None else (1, atoi(match[1]))
         if last < first:
             raise SqlError("2202E", "upper bound cannot be less than lower bound")
-        if last == 2**31 - 1 == first:
-            raise SqlError("54000", f"array lower bound is too large: {first}")
+        check_dimension_count(len(bounds) + 1)
         bounds.append((first, last))
         position = match.end()
     rest = text[position:].lstrip(" \t\n\v\f\r")
@@ -70,10 +68,9 @@ def parse_array(
         shape = dimensions(value)
         if shape != [last - first + 1 for first, last in bounds]:
             raise _malformed(text, "Specified array dimensions do not match array contents.")
-        if any(first != 1 for first, _ in bounds):
-            raise unsupported_lower_bound()
     items = [null() if item is None else element(item) for item in flatten(value)]
-    return shape_items(items, dimensions(value))
+    value = shape_items(items, dimensions(value))
+    return with_bounds(value, [first for first, _ in bounds]) if bounds else value
 
 
 class _Parser:
@@ -101,7 +98,7 @@ class _Parser:
 
     def parse_list(self, depth: int) -> list[Any]:
         if depth >= DIMENSIONS_MAX:
-            raise SqlError("54000", f"number of array dimensions exceeds the maximum allowed ({DIMENSIONS_MAX})")
+            check_dimension_count(depth + 1)
         self.position += 1
         items: list[Any] = []
         if self.skip_space() == "}":
@@ -205,12 +202,65 @@ def dimensions(value: list[Any]) -> list[int]:
     return shape
 
 
+def check_dimension_count(count: int) -> None:
+    """Raise 54000 if no array can have as many dimensions."""
+    if count > DIMENSIONS_MAX:
+        raise SqlError("54000", f"number of array dimensions ({count}) exceeds the maximum allowed ({DIMENSIONS_MAX})")
+
+
+def element_count(shape: Sequence[int]) -> int:
+    """Return the number of elements in an array with these dimensions. Raise 54000 if there can be no such array."""
+    count = 1
+    for length in shape or [0]:
+        count *= length
+        if length < 0 or count > ELEMENTS_MAX:
+            raise SqlError("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
+    return count
+
+
+def lower_bounds(value: list[Any]) -> tuple[int, ...]:
+    """Return the first subscript of each dimension."""
+    if type(value) is ShiftedArray:
+        return value.lower_bounds
+    return (1,) if value and type(value[0]) is not list else (1,) * len(dimensions(value))
+
+
+def with_bounds(items: list[Any], bounds: Sequence[int]) -> list[Any]:
+    """Return the array of a plain list with these lower bounds. Raise 54000 if a subscript would be too large."""
+    if not items or bounds.count(1) == len(bounds):
+        return items
+    for low, length in zip(bounds, dimensions(items), strict=True):
+        if low + length > SUBSCRIPTS_END:
+            raise SqlError("54000", f"array lower bound is too large: {low}")
+    return ShiftedArray(items, bounds)
+
+
+def with_bounds_of(array: list[Any], items: list[Any]) -> list[Any]:
+    """Return the array of a plain list with the lower bounds of `array`, which has as many dimensions."""
+    return with_bounds(items, array.lower_bounds) if type(array) is ShiftedArray else items
+
+
+def stacked(arrays: list[list[Any]]) -> list[Any]:
+    """Join arrays that have the same bounds along a new first dimension."""
+    if not arrays:
+        return []
+    bounds = (1, *lower_bounds(arrays[0]))
+    check_dimension_count(len(bounds))
+    return ShiftedArray(map(list, arrays), bounds) if type(arrays[0]) is ShiftedArray else list(arrays)
+
+
+def format_bounds(bounds: Sequence[int], shape: Sequence[int]) -> str:
+    """Return text such as `[0:1][1:3]` for these lower bounds and lengths."""
+    return "".join([f"[{low}:{low + length - 1}]" for low, length in zip(bounds, shape, strict=True)])
+
+
 def map_elements(function: Callable[[Any], Any], value: list[Any]) -> list[Any]:
-    """Return an array of the same shape with `function` applied to every element that is not NULL."""
-    return [
+    """Return an array with the same bounds, with `function` applied to every element that is not NULL."""
+    items = [
         None if item is None else map_elements(function, item) if isinstance(item, list) else function(item)
         for item in value
     ]
+    return ShiftedArray(items, value.lower_bounds) if type(value) is ShiftedArray else items
 
 
 _NEEDS_QUOTES = re.compile(r'["\\{} \t\n\v\f\r]')
@@ -227,7 +277,7 @@ def quote_element(text: str, delimiter: str = ",") -> str:
 def format_array(value: list[Any], delimiter: str, element: Callable[[Any], str]) -> str:
     """Format an array literal. `element` converts one element to unquoted text."""
     return (
-        "{"
+        (format_bounds(value.lower_bounds, dimensions(value)) + "={" if type(value) is ShiftedArray else "{")
         + delimiter.join(
             "NULL"
             if item is None
@@ -304,22 +354,22 @@ def array_key(element_key: Callable[[Any], Any] | None) -> Callable[[list[Any]],
     """Return the sort or hash key function of arrays, given that of their elements."""
 
     def key(value: list[Any]) -> Any:
-        items = tuple(
-            (True, None) if item is None else (False, item if element_key is None else element_key(item))
-            for item in flatten(value)
-        )
         shape = dimensions(value)
-        return items, len(shape), tuple(shape)
+        items = [
+            (True, None) if item is None else (False, item if element_key is None else element_key(item))
+            for item in (flatten(value) if len(shape) > 1 else value)
+        ]
+        return tuple(items), len(shape), *shape, *lower_bounds(value)
 
     return key
 
 
-def send_array(value: list[Any], element_oid: int, send: Callable[[Any], bytes], lower_bound: int = 1) -> bytes:
+def send_array(value: list[Any], element_oid: int, send: Callable[[Any], bytes]) -> bytes:
     """Encode an array in PostgreSQL's binary format. `send` encodes one element."""
     shape = dimensions(value)
     items = list(flatten(value))
     parts = [struct.pack(">iiI", len(shape), int(any(item is None for item in items)), element_oid)]
-    parts += [struct.pack(">ii", length, lower_bound) for length in shape]
+    parts += [struct.pack(">ii", *pair) for pair in zip(shape, lower_bounds(value), strict=True)]
     for item in items:
         if item is None:
             parts.append(b"\xff\xff\xff\xff")
@@ -333,42 +383,33 @@ def receive_array(
     data: bytes,
     element_oid: int,
     receive: Callable[[bytes], Any],
-    lower_bound: int = 1,
     null: Callable[[], Any] = lambda: None,
 ) -> list[Any]:
     """Decode an array from PostgreSQL's binary format, the inverse of `send_array`.
 
-    Raises 22P03 for malformed data, 08P01 for truncated data, 42804 for the wrong element type, and 0A000 for a lower
-    bound other than `lower_bound`.
+    Raises 22P03 for malformed data, 08P01 for truncated data, and 42804 for the wrong element type.
     """
     if len(data) < 12:
         raise malformed_binary("insufficient data left in message")
     count, flags, sent_oid = struct.unpack_from(">iiI", data)
     if count < 0:
         raise malformed_binary(f"invalid number of dimensions: {count}")
-    if count > DIMENSIONS_MAX:
-        raise SqlError("54000", f"number of array dimensions ({count}) exceeds the maximum allowed ({DIMENSIONS_MAX})")
+    check_dimension_count(count)
     if flags not in (0, 1):
         raise malformed_binary("invalid array flags")
     if are_distinct_built_ins(sent_oid, element_oid):
         raise SqlError("42804", f"binary data has array element type {sent_oid} instead of expected {element_oid}")
     position = 12
     shape: list[int] = []
-    total = 1
+    bounds: list[int] = []
     for _ in range(count):
         if len(data) < position + 8:
             raise malformed_binary("insufficient data left in message")
         length, lower = struct.unpack_from(">ii", data, position)
         position += 8
-        if length < 0:
-            raise malformed_binary("invalid array dimension")
-        if lower != lower_bound:
-            raise unsupported_lower_bound()
-        total *= length
-        if total > ELEMENTS_MAX:
-            raise SqlError("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
         shape.append(length)
-    if not count or not total:
+        bounds.append(lower)
+    if not (total := element_count(shape)):
         return []
     items: list[Any] = []
     for _ in range(total):
@@ -385,7 +426,7 @@ def receive_array(
         position += size
     if position != len(data):
         raise malformed_binary()
-    return shape_items(items, shape)
+    return with_bounds(shape_items(items, shape), bounds)
 
 
 def shape_items(items: list[Any], shape: list[int]) -> list[Any]:
@@ -393,6 +434,11 @@ def shape_items(items: list[Any], shape: list[int]) -> list[Any]:
     for length in reversed(shape[1:]):
         items = [items[start : start + length] for start in range(0, len(items), length)]
     return items
+
+
+def from_zero(items: list[Any]) -> list[Any]:
+    """Return an array that starts at 0. An int2vector or oidvector is a plain list, whose type implies that bound."""
+    return items and ShiftedArray(items, (0,))
 
 
 def vector_behavior(element_oid: int, element: TypeBehavior) -> TypeBehavior:
@@ -405,10 +451,13 @@ def vector_behavior(element_oid: int, element: TypeBehavior) -> TypeBehavior:
         return " ".join(element.output(item, context) for item in value)
 
     def receive(data: bytes, typmod: int, context: Context) -> list[Any]:
-        return receive_array(data, element_oid, lambda item: element.receive(item, -1, context), 0)
+        value = receive_array(data, element_oid, lambda item: element.receive(item, -1, context))
+        if value and (lower_bounds(value) != (0,) or None in value):
+            raise malformed_binary(f"invalid {'oid' if element_oid == oids.OID else 'int2'}vector data")
+        return list(value)
 
     def send(value: list[Any], context: Context) -> bytes:
-        data = send_array(value, element_oid, lambda item: element.send(item, context), 0)
+        data = send_array(from_zero(value), element_oid, lambda item: element.send(item, context))
         return data if value else struct.pack(">iiIii", 1, 0, element_oid, 0, 0)
 
     order = vector_key if element_oid == oids.OID else array_key(None)

@@ -28,7 +28,7 @@ from frontend.evaluation import costs
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import Cost
 from frontend.types import oids
-from frontend.types.arrays import VECTOR_ELEMENTS, flatten, map_elements
+from frontend.types.arrays import VECTOR_ELEMENTS, flatten, from_zero, map_elements
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import sql_name, type_by_oid
@@ -196,7 +196,10 @@ def cast_implementation(path: CastPath) -> ScalarImplementation:
             return ScalarImplementation(partial(_into_domains, path.element.target), context=True)
         if path.element.target == oids.BIT and path.element.method == "function":  # It would need the length.
             raise unsupported(f"cast from type {sql_name(path.source)} to type bit[]")
-        return _array_cast(cast_implementation(path.element))
+        cast = _array_cast(cast_implementation(path.element))
+        if path.source in VECTOR_ELEMENTS:
+            return ScalarImplementation(lambda *arguments: from_zero(cast.call(*arguments)), context=cast.context)
+        return cast
     return _io_cast(path.source, path.target)
 
 

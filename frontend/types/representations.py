@@ -120,7 +120,13 @@ def _field(field: Field) -> Any:
     if form not in (oids.RECORD, oids.RECORDARRAY):
         return _value(form)
     row = _composite(field.fields) | None
-    return row if form == oids.RECORD else GenericAlias(tuple, (list[int], GenericAlias(list, row))) | None
+    return row if form == oids.RECORD else _array(GenericAlias(tuple, (list[int], GenericAlias(list, row))) | None)
+
+
+@lru_cache(256)
+def _array(items: Any) -> Any:
+    """Return the stored form of an array with any lower bounds, given that of an array that starts at 1."""
+    return items | defstruct("Shifted", [("lower", list[int]), ("items", items)], forbid_unknown_fields=True)
 
 
 @cache
@@ -131,9 +137,9 @@ def _value(form: int) -> Any:
     if member is None:  # A type that only system catalogs and functions use
         return Any
     if member is Any:
-        return list | None
+        return _array(list | None) if element else list | None
     depth = (DIMENSIONS_MAX if element else 0) + (base in _LIST_MEMBERS) + (base in MULTIRANGE_RANGES)
     found = member | None
     for level in range(depth, 0, -1):
         found = GenericAlias(list, found) | (member | None if level > 1 else None)
-    return found
+    return _array(found) if element else found

@@ -29,6 +29,7 @@ _RECORD_FORMS = (oids.RECORD, oids.RECORDARRAY)
 _CODED_BYTES = 66
 """The text of another value that is stored as an integer. A quoted enum label is the longest."""
 _FLOAT_BYTES = 24
+_BOUNDS_BYTES = 26
 _SLICE_CHARACTERS = 1 << 20
 
 _split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
@@ -113,6 +114,9 @@ def _measure(value: Any, form: int, fields: Sequence[Field]) -> tuple[int, int]:
         return 2 * len(value) + 2, 1
     if isinstance(value, float):
         return _FLOAT_BYTES, 0
+    if isinstance(value, dict):
+        size, quotes = _measure(value["items"], form, fields)
+        return size + _BOUNDS_BYTES * len(value["lower"]), quotes
     if not isinstance(value, list):
         return len(str(value)) if form in _NUMBER_ARRAYS or form in (oids.INT2, oids.INT4) else _CODED_BYTES, 0
     if form == oids.RECORD:

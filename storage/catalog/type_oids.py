@@ -133,6 +133,12 @@ def form_of(oid: int) -> int:
     return pair[1] if oid & (1 << _FORM_SHIFT | _ARRAY_BIT) else pair[0]
 
 
+def may_be_array(oid: int) -> bool:
+    """Check whether a type's values may be arrays. This includes the few built-in types that have no form."""
+    form = form_of(oid)
+    return oid != 0 and _FORMS.get(ALIKE.get(form, form), 1) % 2 == 1
+
+
 def holds_labels(oid: int) -> bool:
     """Check whether the type is an enum or a domain over an enum."""
     return oid >> _ARRAY_SHIFT == USER_BIT >> _ARRAY_SHIFT

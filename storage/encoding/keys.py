@@ -25,7 +25,8 @@ Each column is self-delimiting, so no key is a prefix of another key of the same
                            boundary lies just before or just after the value.
     multiranges            each range, then 00
     arrays                 all elements as nullable columns, then 00, or 01 and the shape if there are several
-                           dimensions: shorter arrays sort first, then those with fewer dimensions
+                           dimensions: shorter arrays sort first, then those with fewer dimensions. For lower bounds
+                           other than 1, see `_shifted_key`.
 
 A descending column is the bitwise complement of all its bytes, including its marker. The NULL marker is chosen so that
 NULLs sort as the index specifies.
@@ -45,6 +46,7 @@ from typing import Any, NamedTuple, Protocol
 
 from storage.catalog.objects import Locale
 from storage.catalog.type_oids import CASELESS_TEXT, CUBE, HSTORE, LTREE, form_of
+from storage.encoding.arrays import ShiftedArray
 from storage.encoding.ascii_case import lower_ascii
 from storage.encoding.cubes import limits, unpack_cube
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_ARRAYS, RANGE_SUBTYPES, Range
@@ -328,16 +330,33 @@ def is_indexable(type_oid: int) -> bool:
 def array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     """Return the encoder for arrays, given that for their elements."""
 
-    def encode_array(value: list[Any]) -> bytes:
-        shape = b""
+    def encode_array(array: list[Any]) -> bytes:
+        value, shape = array, b""
         while value and isinstance(value[0], list):
             shape += _U32.pack(len(value))
             value = [item for part in value for item in part]
         items = b"".join([b"\x03" if item is None else b"\x02" + element(item) for item in value])
+        if type(array) is ShiftedArray:
+            return _shifted_key(items, shape, array.lower_bounds)
         # The length of the last dimension follows from the others.
         return items + b"\x01" + bytes((len(shape) // 4,)) + shape if shape else items + b"\x00"
 
     return encode_array
+
+
+def _shifted_key(items: bytes, shape: bytes, lower_bounds: tuple[int, ...]) -> bytes:
+    """Return a key just before or after that of the same array with lower bounds of 1, which has no field for them.
+
+    Equality is exact. The order is PostgreSQL's except where ordinary keys leave no gap: between shapes of the same
+    elements in as many dimensions, and before a bytea element if a smaller one goes on with over 64 bytes of FF.
+    """
+    bounds = b"".join(map(_encode_int32, lower_bounds))
+    is_before = lower_bounds < (1,) * len(lower_bounds)
+    if shape or not is_before:  # No dimension has the length 0 or 2**32 - 1.
+        return items + bytes((1, len(shape) // 4)) + (b"\x00" if is_before else b"\xff") * 4 + shape + bounds
+    # Nothing sorts before the final 00, so this key follows all smaller elements. No bytea key contains 00 01.
+    stem = items.rstrip(b"\x00")
+    return stem[:-1] + bytes((stem[-1] - 1,)) + b"\xff" * 64 + b"\x00\x01" + bounds
 
 
 def value_encoder(type_oid: int) -> Callable[[Any], bytes]:

@@ -3,7 +3,8 @@
 Stored rows need no rewrite when a column is added (shorter rows are padded with the column's `missing` value) or
 dropped (its slot stays, as nil). msgpack represents int, float, str, bytes, bool, nil and lists natively. Values that
 do not survive untyped decoding are restored according to the column type: numeric (stored as text), and interval,
-timetz, tid and ranges (stored as arrays).
+timetz, tid and ranges (stored as arrays). An array with a lower bound other than 1 is stored as the map
+{"lower": its lower bounds, "items": the stored form of the same array without them}.
 
 Hot path: a four-column row costs about 0.25 µs to encode and 0.15 µs to decode, plus one call per column that needs
 restoring. Guarded by tests/storage/bench_storage.py.
@@ -21,7 +22,8 @@ import msgspec
 
 from journal.errors import BorealError
 from storage.catalog.objects import Column, Field
-from storage.catalog.type_oids import PLAIN_MULTIRANGE, PLAIN_RANGE, RECORD, form_of
+from storage.catalog.type_oids import PLAIN_MULTIRANGE, PLAIN_RANGE, RECORD, form_of, may_be_array
+from storage.encoding.arrays import ShiftedArray
 from storage.encoding.records import record_class
 
 NUMERIC_OID = 1700
@@ -144,7 +146,22 @@ def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
 
     Returns None instead of a function if the type's values need no conversion.
     """
-    type_oid = form_of(type_oid)
+    restore = _content_restorer(form_of(type_oid), fields)
+    if not may_be_array(type_oid):
+        return restore
+    if restore is None:
+        return restore_bounds
+    return lambda value: (
+        ShiftedArray(restore(value["items"]), value["lower"]) if type(value) is dict else restore(value)
+    )
+
+
+def restore_bounds(value: Any) -> Any:
+    """Restore an array whose elements need no conversion."""
+    return ShiftedArray(value["items"], value["lower"]) if type(value) is dict else value
+
+
+def _content_restorer(type_oid: int, fields: Sequence[Field]) -> Restorer | None:
     if type_oid == RECORD:
         return _record_restorer(fields)
     if type_oid == RECORDARRAY_OID:
@@ -211,7 +228,18 @@ def restore_records(restore: Restorer, value: Any) -> Any:
 
 def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | None:
     """Return the inverse of `restorer` for a type, or None if msgpack can encode its values directly."""
-    form = form_of(type_oid)
+    store = _content_storer(form_of(type_oid), fields)
+    if not may_be_array(type_oid):
+        return store
+
+    def store_array(value: Any) -> Any:
+        items = value if store is None else store(value)
+        return {"lower": value.lower_bounds, "items": items} if type(value) is ShiftedArray else items
+
+    return store_array
+
+
+def _content_storer(form: int, fields: Sequence[Field]) -> Callable[[Any], Any] | None:
     if form not in (RECORD, RECORDARRAY_OID):
         return _store_tids if form in (TID_OID, TIDARRAY_OID) else None
     parts = [None if field.dropped else (_storer(field.type, field.fields) or _itself) for field in fields]
@@ -403,7 +431,7 @@ def columns_decoder(
 def encode_value(value: Any, column: Column | None = None) -> bytes:
     """Encode one value as msgpack bytes, as stored in `Column.missing` for rows that predate ADD COLUMN.
 
-    Composite values require their `column`.
+    Arrays and composite values require their `column`.
     """
     store = _storer(column.type, column.fields) if column is not None else None
     return _encode(value if store is None else store(value))

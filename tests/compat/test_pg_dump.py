@@ -94,7 +94,7 @@ SELECT setval('kind_id_seq', 2);
 INSERT INTO item (kind, "Label", price, place, day, took, at, data, raw, tags, numbers, address, network, card, key, \
 ratio, small, flag, fixed, prices, free, days, bits) VALUES
     (1, 'a\tb\\\\', 1.50, 1, '2026-02-28', '1 mon 2 days 03:04:05.6', '12:34:56.789', '{"a": [1, null]}', '\\x00ff', \
-'{a,"b c",NULL}', '{1,2}', '10.1.2.3/24', '10/8',
+'{a,"b c",NULL}', '[0:1]={1,2}', '10.1.2.3/24', '10/8',
      '08:00:2b:01:02:03', 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11', 0.1, -5, true, 'ab', '[1.50,2]', '{[1,3),[5,)}', \
 '{"[2026-01-01,2026-02-01)",NULL}', B'10'),
     (2, NULL, NULL, NULL, 'infinity', NULL, NULL, 'null', '', '{}', NULL, NULL, NULL, NULL, NULL, 'NaN', NULL, NULL, \

@@ -102,7 +102,8 @@ def _conversion(client: Client, relation: str, column: dict[str, Any]) -> tuple[
     elements = client.run(f"SELECT typelem FROM pg_catalog.pg_type WHERE oid = {kind} AND {is_array}")
     if not elements:
         return name, _decimal(client, relation, name, column) if kind == oids.NUMERIC else _CONVERSIONS.get(kind, "x")
-    if client.execute_simple(f"SELECT 1 FROM {relation} WHERE pg_catalog.array_ndims({name}) > 1 LIMIT 1").rows:
+    is_no_list = f"pg_catalog.array_ndims({name}) > 1 OR pg_catalog.array_lower({name}, 1) <> 1"
+    if client.execute_simple(f"SELECT 1 FROM {relation} WHERE {is_no_list} LIMIT 1").rows:
         return name, "x"
     element = int(elements[0][0])
     inner = _CONVERSIONS.get(element, "x")

@@ -18,14 +18,13 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
 from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to
 from frontend.sql.binder.collations import inherit, input_collation, name_of_collation, with_collation
-from frontend.sql.binder.expressions import bind, binds, shifted
+from frontend.sql.binder.expressions import bind, binds
 from frontend.sql.binder.operations import call, call_by_name, signature
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.range_constructors import construct, with_constructors
 from frontend.sql.binder.resolution import Candidate, call_signature, find_function, missing_function, visible_functions
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.types import POLYMORPHIC
-from frontend.sql.binder.variables import is_trigger_arguments
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
@@ -45,12 +44,6 @@ def bind_call(query: Query, node: ast.FunctionCall) -> logical.Expression:
     if isinstance(bound, logical.SetReturningCall):
         check_set_returning(query, node.position)
         return place_set_returning(query, bound, node.names[-1])
-    if (
-        isinstance(bound, logical.Call)
-        and bound.signature.startswith(("array_lower(", "array_upper(", "array_position("))
-        and is_trigger_arguments(query.binding, bound.arguments[0])
-    ):
-        return shifted(query, bound, -1) or bound  # TG_ARGV starts at 0.
     return bound
 
 

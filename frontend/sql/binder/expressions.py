@@ -27,11 +27,11 @@ from frontend.sql.binder.coercion import (
 from frontend.sql.binder.collations import collator_for, row_collations, standing_for
 from frontend.sql.binder.operations import call_by_name, equality_between, has_ordering, leftmost, make_operator
 from frontend.sql.binder.statement import Query
-from frontend.sql.binder.variables import find_variable, is_trigger_arguments, variable_or_column
+from frontend.sql.binder.variables import find_variable, variable_or_column
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import geometry, oids
-from frontend.types.arrays import DIMENSIONS_MAX
+from frontend.types.arrays import check_dimension_count
 from frontend.types.collations import DEFAULT_COLLATION, require_collation
 from frontend.types.integers import saturating_int
 from storage.catalog.type_oids import HSTORE, HSTORE_OID, form_of, is_user_type
@@ -515,8 +515,6 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
         )
     is_slice = any(index.slice for index in indexes)
     subscripts = bind_indexes(query, indexes, is_slice)
-    if is_trigger_arguments(query.binding, operand):
-        subscripts = tuple([(shifted(query, lower, 1), shifted(query, upper, 1)) for lower, upper in subscripts])
     return logical.Subscript(
         type=types.array(element) if is_slice else element,
         typmod=types.base(operand.type, operand.typmod)[1],
@@ -527,19 +525,11 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
     )
 
 
-def shifted(query: Query, subscript: logical.Expression | None, distance: int) -> logical.Expression | None:
-    """Return an integer expression plus `distance`, or None if there is no expression."""
-    added = logical.Constant(type=oids.INT4, value=distance)
-    return subscript and call_by_name(query.binding, "int4pl", (oids.INT4, oids.INT4), [subscript, added])
-
-
 def bind_indexes(
     query: Query, indexes: Sequence[ast.Index], is_slice: bool
 ) -> tuple[tuple[logical.Expression | None, logical.Expression | None], ...]:
     """Bind the subscripts of an array. Raise 54000 if no array has as many dimensions."""
-    if len(indexes) > DIMENSIONS_MAX:
-        count = f"number of array dimensions ({len(indexes)}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
-        raise SqlError("54000", count)
+    check_dimension_count(len(indexes))
     return tuple([_bind_index(query, index, is_slice) for index in indexes])
 
 

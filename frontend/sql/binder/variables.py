@@ -28,14 +28,6 @@ def parameter_value(binding: StatementBinding, number: int, position: int = 0) -
     )
 
 
-def is_trigger_arguments(binding: StatementBinding, value: logical.Expression) -> bool:
-    """Check whether `value` is TG_ARGV. Its subscripts start at 0, and those of all other arrays at 1."""
-    variables = binding.variables
-    if variables is None or not variables.relation or binding.lifted or not isinstance(value, logical.ParameterRef):
-        return False
-    return variables.columns[value.number - 1].name == "tg_argv"
-
-
 def find_variable(query: Query, names: tuple[str, ...], position: int) -> logical.Expression | None:
     """Bind a name as a variable or a field of one, or return None if it is neither.
 

@@ -40,6 +40,7 @@ from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
 from frontend.sql.plan.nodes import replace
 from frontend.types import geometry, oids
+from frontend.types.arrays import from_zero
 from frontend.types.collators import order_key
 from frontend.types.json_types import is_document
 from frontend.types.registry import hash_key, is_short, is_string, type_by_oid
@@ -808,9 +809,10 @@ class Expressions:
         if expression.operand.type in geometry.ELEMENTS:
             name = self.module.bind(geometry.element, "element")
             return Binding(f"{name}({expression.operand.type}, {operand}, {self._subscripts(expression, scope)})", True)
-        base = 0 if expression.operand.type in (oids.INT2VECTOR, oids.OIDVECTOR) else 1
+        if expression.operand.type in (oids.INT2VECTOR, oids.OIDVECTOR):
+            operand = f"{self.module.bind(from_zero, 'from_zero')}({operand})"
         name = self.module.bind(values.array_slice if expression.slice else values.array_element, "subscript")
-        return Binding(f"{name}({operand}, {self._subscripts(expression, scope)}, {base})", True)
+        return Binding(f"{name}({operand}, {self._subscripts(expression, scope)})", True)
 
     def _subscripts(self, expression: logical.Subscript | logical.SubscriptAssign, scope: Scope) -> str:
         """Return the source of a tuple with one entry per dimension: an index, or (lower, upper) for a slice."""
@@ -837,7 +839,7 @@ class Expressions:
         operand, subscripts = self.code(expression.operand, scope), self._subscripts(expression, scope)
         if walk.contains(expression.value, logical.CaseValue):
             (operand, array), (subscripts, places) = [self._kept(Binding(each, True)) for each in (operand, subscripts)]
-            element = f"{self.module.bind(values.array_element, 'subscript')}({array.code}, {places.code}, 1)"
+            element = f"{self.module.bind(values.array_element, 'subscript')}({array.code}, {places.code})"
             scope = {**scope, ("case", logical.OLD_ELEMENT): Binding(element, True)}
         name = self.module.bind(assign, "assign")
         return Binding(f"{name}({operand}, {subscripts}, {self.code(expression.value, scope)})", True)

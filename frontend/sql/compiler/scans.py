@@ -30,7 +30,7 @@ from frontend.types.registry import hash_key
 from storage.catalog.objects import Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.keys import column_encoder, prefix, successor
-from storage.encoding.rows import decode_stored, restorer, table_decoder, values_added_later
+from storage.encoding.rows import decode_stored, restore_bounds, restorer, table_decoder, values_added_later
 from storage.optimizations import ENABLED
 
 CHUNK = 256
@@ -201,6 +201,8 @@ class _Reader:
         restore: Any = restorer(known.type, known.fields)
         if restore is None:
             return None
+        if restore is restore_bounds:  # Ordinary arrays need no call.
+            return f"({self.module.bind(restore, 'restore')}({value}) if type({value}) is dict else {value})"
         if attribute in self.node.repeated:
             return f"{self.module.bind(stored_numbers(self.table.storage, attribute), 'numbers')}[{value}]"
         if form_of(known.type) == oids.NUMERIC and attribute in self.not_null:

@@ -9,6 +9,8 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
+from frontend.types.arrays import dimensions, lower_bounds, stacked
+from storage.encoding.arrays import ShiftedArray
 
 Key = Callable[[Any], Any] | None
 OMITTED = object()
@@ -108,10 +110,6 @@ def quantified(every: bool, operand: Any, array: list[Any] | None, compare: Call
     return None if unknown else every
 
 
-def _shape(array: Any) -> tuple[int, ...]:
-    return (len(array), *(_shape(array[0]) if array and isinstance(array[0], list) else ()))
-
-
 def checked_vector(elements: list[Any], type_name: str) -> list[Any]:
     """Return the elements of an int2vector or oidvector. Raise 42804 if there are none, or one is NULL or an array."""
     if not elements or not all(isinstance(each, int) for each in elements):
@@ -125,27 +123,27 @@ def joined_arrays(arrays: list[Any]) -> list[Any]:
     The result is empty if all subarrays are empty or NULL.
 
     Raises:
-        SqlError: 2202E if the subarrays have different dimensions.
+        SqlError: 2202E if the subarrays have different bounds.
     """
     present = [array for array in arrays if array is not None and array]
-    if 0 < len(present) < len(arrays) or len({_shape(array) for array in present}) > 1:
+    if 0 < len(present) < len(arrays) or len({(*dimensions(array), *lower_bounds(array)) for array in present}) > 1:
         raise SqlError("2202E", "multidimensional arrays must have array expressions with matching dimensions")
-    return present
+    return stacked(present)
 
 
 NAME_BYTES = 64
 
 
-def array_element(array: Any, subscripts: tuple[Any, ...], base: int) -> Any:
-    """Evaluate array[i][j]…, giving NULL if a subscript is out of bounds or their number is wrong.
-
-    Args:
-        base: Subscript of the first element.
-    """
-    for subscript in subscripts:
-        if array is None or subscript is None or not isinstance(array, list):
+def array_element(array: Any, subscripts: tuple[Any, ...]) -> Any:
+    """Evaluate array[i][j]…, giving NULL if a subscript is out of bounds or their number is wrong."""
+    if type(array) is ShiftedArray:
+        if None in subscripts or len(subscripts) != len(array.lower_bounds):
             return None
-        place = subscript - base
+        subscripts = tuple([each - low + 1 for each, low in zip(subscripts, array.lower_bounds, strict=True)])
+    for subscript in subscripts:
+        if subscript is None or not isinstance(array, list):
+            return None
+        place = subscript - 1
         if not 0 <= place < len(array):
             return None
         array = array[place]
@@ -161,25 +159,22 @@ def name_character(name: str | None, subscripts: tuple[Any, ...]) -> str | None:
     return chr(stored[place]) if place < len(stored) else ""
 
 
-def array_slice(array: Any, subscripts: tuple[tuple[Any, Any], ...], base: int) -> Any:
+def array_slice(array: Any, subscripts: tuple[tuple[Any, Any], ...]) -> Any:
     """Evaluate array[a:b][c:d]…, giving an empty array if nothing is selected and NULL for a NULL bound."""
     if array is None or any(low is None or high is None for low, high in subscripts):
         return None
-    return _slice(array, subscripts, base)
+    bounds = lower_bounds(array)
+    return _slice(array, subscripts, bounds) if len(subscripts) <= len(bounds) else []
 
 
-def _slice(array: Any, subscripts: tuple[tuple[Any, Any], ...], base: int) -> Any:
-    if not subscripts:
-        return array
-    if not isinstance(array, list):
-        return []
-    low, high = subscripts[0]
+def _slice(array: Any, subscripts: tuple[tuple[Any, Any], ...], bounds: tuple[int, ...]) -> Any:
+    (low, high), base = subscripts[0], bounds[0]
     start = 0 if low is OMITTED else max(low - base, 0)
     stop = len(array) if high is OMITTED else max(high - base + 1, 0)
     chosen = array[start:stop]
     if len(subscripts) == 1:
         return chosen
-    parts = [_slice(item, subscripts[1:], base) for item in chosen]
+    parts = [_slice(item, subscripts[1:], bounds[1:]) for item in chosen]
     return [part for part in parts if part]
 
 

@@ -10,6 +10,8 @@ from collections.abc import Hashable
 from decimal import Decimal
 from typing import Any
 
+from storage.encoding.arrays import ShiftedArray
+
 
 def identity(value: Any) -> Hashable:
     """Return a hashable key that two values share only if no SQL expression can tell them apart."""
@@ -17,5 +19,5 @@ def identity(value: Any) -> Hashable:
     if kind is Decimal or kind is float:
         return kind, str(value)
     if isinstance(value, list | tuple):
-        return kind, tuple([identity(item) for item in value])
+        return value.lower_bounds if type(value) is ShiftedArray else kind, tuple([identity(item) for item in value])
     return kind, value

@@ -127,7 +127,7 @@ def analyzed_column(column: Column, values: Sequence[Any], rows: int) -> ColumnS
     nulls = 1.0 - len(present) / len(values)
     width = sum([_width(value) for value in present]) // len(present)
     # Hashing long arrays is slow. Like PostgreSQL, assume that they are distinct.
-    is_wide = sum([value_bytes(value) for value in present if type(value) is list]) > VALUE_BYTES_MAX * len(present)
+    is_wide = sum([value_bytes(value) for value in present if isinstance(value, list)]) > VALUE_BYTES_MAX * len(present)
     if column.fields or is_wide or not is_indexable(column.type):
         return ColumnStatistics(-1.0, nulls, width)
     hashing = hash_key(column.type)

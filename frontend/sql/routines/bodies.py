@@ -19,6 +19,7 @@ from frontend.sql.routines import aggregates, plpgsql, sql_functions
 from frontend.sql.routines.signatures import Body, call_types, direct_call
 from frontend.sql.routines.sites import Validity
 from frontend.types import oids
+from frontend.types.arrays import from_zero
 from frontend.types.representations import checked_encoder
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Routine, Table, View
@@ -124,7 +125,8 @@ def _as_trigger(body: Body, relation: Table | View) -> Body:
             raise SqlError("55006", f'the columns of "{name}" have changed while it had pending trigger events')
         texts, new_value = data.arguments, value_of(new)
         event = data.name, data.when, data.level, data.operation, oid, name, name, data.schema
-        result = body(session, context, (new_value, value_of(old), *event, len(texts), list(texts) or None))
+        argv = from_zero([*texts]) if texts else None
+        result = body(session, context, (new_value, value_of(old), *event, len(texts), argv))
         if result is None or result is new_value:
             return None if result is None else new
         if not has_gaps:

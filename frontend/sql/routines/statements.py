@@ -27,7 +27,7 @@ from frontend.sql.routines.results import ON_DEMAND, Nesting, Result
 from frontend.sql.routines.sites import Session, Values
 from frontend.sql.routines.stack import add_stack
 from frontend.types import oids
-from frontend.types.arrays import flatten
+from frontend.types.arrays import SUBSCRIPTS_END, flatten, lower_bounds, with_bounds
 from storage.catalog.objects import Routine
 from storage.encoding.records import Record
 from storage.optimizations import ENABLED
@@ -89,9 +89,8 @@ def slices_of(context: Context, array: Record, dimensions: int, target: int) -> 
     element = types.element(type_oid)
     if not element:
         raise SqlError("42804", f"FOREACH expression must yield an array, not type {types.name(type_oid)}")
-    depth, inner = 0, value
-    while isinstance(inner, list) and inner:
-        depth, inner = depth + 1, inner[0]
+    bounds = lower_bounds(value)
+    depth = len(bounds)
     if dimensions > depth:
         raise SqlError("2202E", f"slice dimension ({dimensions}) is out of the valid range 0..{depth}")
     if bool(dimensions) != bool(types.element(target)):
@@ -99,10 +98,10 @@ def slices_of(context: Context, array: Record, dimensions: int, target: int) -> 
         raise SqlError("42804", f"{what} be of an array type")
     if not dimensions:
         return list(flatten(value)), element
-    parts = [value]
+    parts = [list(value)]
     for _ in range(depth - dimensions):
         parts = [part for each in parts for part in each]
-    return parts, types.base(type_oid)[0]
+    return [with_bounds(part, bounds[-dimensions:]) for part in parts], types.base(type_oid)[0]
 
 
 def _references_of_a_local() -> int:
@@ -119,11 +118,12 @@ def with_element(references: int, array: Any, number: int | None, value: Any) ->
     Args:
         references: `sys.getrefcount` of the variable that holds the array.
     """
-    if references != _UNSHARED or not array or type(array[0]) is list or not 0 < (number or 0) <= len(array) + 1:
-        return assign_element(array, (number,), value)
-    assert number is not None
-    array[number - 1 : number] = (value,)
-    return array
+    if references == _UNSHARED and array and type(array[0]) is not list and number is not None:
+        place = number - (1 if type(array) is list else array.lower_bounds[0])
+        if 0 <= place <= len(array) and number < SUBSCRIPTS_END:
+            array[place : place + 1] = (value,)
+            return array
+    return assign_element(array, (number,), value)
 
 
 def with_addition(references: int, array: Any, new: Any) -> Any:
@@ -136,7 +136,13 @@ def with_addition(references: int, array: Any, new: Any) -> Any:
         return new
     is_element, value = new
     added = [value] if is_element else value
-    if references != _UNSHARED or not array or not added or list in (type(array[0]), type(added[0])):
+    if (
+        references != _UNSHARED
+        or not array
+        or not added
+        or list in (type(array[0]), type(added[0]))
+        or (type(array) is not list and array.lower_bounds[0] + len(array) + len(added) > SUBSCRIPTS_END)
+    ):
         return array_append(array, value) if is_element else array_cat(array, value)
     check_element_count(len(array) + len(added))
     array += added

@@ -87,7 +87,6 @@ UPDATE wide SET arr[3][1] = 30;
 UPDATE wide SET arr = NULL;
 UPDATE wide SET arr[1] = 5 RETURNING arr;
 UPDATE wide SET arr[2:3] = NULL RETURNING arr;
--- diverges: the lower bound of an array is always 1
 UPDATE wide SET arr[0] = 5 RETURNING arr;
 INSERT INTO wide (id, arr[1], arr[3]) VALUES (2, 10, 30) RETURNING arr;
 CREATE TABLE parts (id int, j jsonb, a int[]);

@@ -33,7 +33,6 @@ SELECT string_to_array('a,b,,c', ','), string_to_array('abc', NULL), array_to_st
 SELECT '\x00ff'::bytea, 'a\\b'::bytea, encode('\x00ff', 'base64'), decode('AP8=', 'base64'), length('\x00ff'::bytea), convert_from('\xc3a9', 'UTF8'), get_byte('\x00ff', 1), sha256('x'::bytea), '\x0102'::bytea || '\x03';
 SELECT '\xzz'::bytea;
 SELECT ARRAY[1, 2, 3], ARRAY[[1, 2], [3, 4]], '{1,NULL,3}'::int[], '{"a b",c,"d\"e",NULL,"NULL"}'::text[], ARRAY[]::int[];
--- diverges: the lower bound of an array is always 1
 SELECT '[2:4]={1,2,3}'::int[];
 SELECT (ARRAY[1, 2, 3])[2], (ARRAY[1, 2, 3])[5], (ARRAY[1, 2, 3])[2:3], (ARRAY[[1, 2], [3, 4]])[2][1], (ARRAY[[1, 2], [3, 4]])[1:1][2:2];
 SELECT ARRAY[1, 2] || 3, 0 || ARRAY[1], ARRAY[1] || ARRAY[2, 3], array_append(ARRAY[1], 2), array_cat(ARRAY[1], ARRAY[2]), array_length(ARRAY[1, 2], 1), cardinality(ARRAY[[1, 2], [3, 4]]), array_dims(ARRAY[[1, 2], [3, 4]]), array_upper(ARRAY[1, 2], 1), array_position(ARRAY['a', 'b'], 'b'), array_remove(ARRAY[1, 2, 1], 1), array_replace(ARRAY[1, 2], 2, 9), array_fill(0, ARRAY[2, 2]);

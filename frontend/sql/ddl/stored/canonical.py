@@ -36,6 +36,7 @@ from frontend.types.registry import is_known_type, type_by_oid
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Relation
 from storage.catalog.type_oids import is_user_type
+from storage.encoding.arrays import ShiftedArray
 
 _SPECIAL_FUNCTIONS = frozenset(
     {"extract", "overlay", "position", "substring", "btrim", "ltrim", "rtrim", "normalize", "is_normalized", "timezone"}
@@ -209,6 +210,8 @@ def replace_shorthand(tree: ast.Node, binding: StatementBinding) -> None:
             fields = [field.type for field in types.fields(oid) or ()]
             return _cast(ast.Row(list(map(constructed, fields, value)), explicit=True), oid, types)
         if catalog.relation_of_type(oid) is not None:
+            if isinstance(value, ShiftedArray):  # No constructor has lower bounds.
+                raise unsupported("a stored literal of an array of a table's rows with a lower bound other than 1")
             rows = [constructed(oid if isinstance(each, list) else types.element(oid), each) for each in value]
             return _cast(ast.ArrayConstructor(rows), oid, types)
         literal = ast.Constant("string", type_by_oid(oid).output(value, plain_context(catalog)))

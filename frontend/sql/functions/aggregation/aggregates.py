@@ -35,6 +35,7 @@ from frontend.sql.functions.dates.datetime_arithmetic import interval_divide, in
 from frontend.sql.functions.numeric.numbers import float_overflow, int8_checked
 from frontend.sql.functions.numeric.numeric_division import add_exactly, average, average_of_integers
 from frontend.types.arrays import dimensions as dimensions_of
+from frontend.types.arrays import lower_bounds, stacked
 from frontend.types.registry import sort_key
 
 # ── count ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -442,7 +443,7 @@ class ArrayOfValues:
 
 @aggregate("array_agg(anyarray)", skips_null=False)
 class ArrayOfArrays:
-    """array_agg over arrays, which must have the same shape. The result has one more dimension."""
+    """array_agg over arrays, which must have the same bounds. The result has one more dimension."""
 
     def __init__(self) -> None:
         self.values: list[Any] = []
@@ -451,8 +452,8 @@ class ArrayOfArrays:
     def add(self, value: list[Any] | None) -> None:
         if value is None:
             raise SqlError("22004", "cannot accumulate null arrays")
-        dimensions = dimensions_of(value)
-        if not dimensions:
+        dimensions = [*dimensions_of(value), *lower_bounds(value)]
+        if not dimensions and self.dimensions is None:
             raise SqlError("2202E", "cannot accumulate empty arrays")
         if self.dimensions is None:
             self.dimensions = dimensions
@@ -461,7 +462,7 @@ class ArrayOfArrays:
         self.values.append(value)
 
     def result(self) -> list[Any] | None:
-        return list(self.values) if self.values else None
+        return stacked(self.values) or None
 
 
 def accumulated_arrays(arrays: list[Any]) -> list[Any]:
@@ -472,4 +473,4 @@ def accumulated_arrays(arrays: list[Any]) -> list[Any]:
     accumulator = ArrayOfArrays()
     for array in arrays:
         accumulator.add(array)
-    return arrays
+    return stacked(arrays)

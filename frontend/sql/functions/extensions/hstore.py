@@ -16,7 +16,7 @@ from frontend.sql.functions.json.json_construction import field_names, json_stri
 from frontend.sql.functions.json.json_records import columns_of_row_type, in_domain, record_of
 from frontend.sql.functions.record_columns import checked_field, field_from_text
 from frontend.types import oids
-from frontend.types.arrays import flatten, map_elements
+from frontend.types.arrays import flatten, lower_bounds, map_elements
 from frontend.types.hstore import hstore_of, json_text, members, order_key
 from frontend.types.json_types import JsonNumber, canonical_jsonb
 from frontend.types.records import field_types
@@ -170,7 +170,7 @@ def from_arrays(names: Texts | None, texts: Texts | None) -> str | None:
     for array in (names, texts or []):
         if array and isinstance(array[0], list):
             raise SqlError("2202E", "wrong number of array subscripts")
-    if texts is not None and len(texts) != len(names):
+    if texts is not None and (len(texts), lower_bounds(texts)) != (len(names), lower_bounds(names)):
         raise SqlError("2202E", "arrays must have same bounds")
     return hstore_of(map(_named, names, texts if texts is not None else [None] * len(names)))
 

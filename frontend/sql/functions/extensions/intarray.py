@@ -7,7 +7,7 @@ from typing import Any
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
-from frontend.types.arrays import dimensions, flatten, map_elements
+from frontend.types.arrays import dimensions, flatten, map_elements, with_bounds_of
 from frontend.types.boolean_queries import is_satisfied
 from storage.encoding.ascii_case import lower_ascii
 
@@ -30,7 +30,7 @@ def _shaped(items: list[int], like: Array) -> Array:
     result: Array = items
     for _ in dimensions(like)[1:]:
         result = [[each] for each in result]
-    return result
+    return with_bounds_of(like, result)
 
 
 @scalar("intarray.icount(_int4)")

@@ -1,8 +1,7 @@
 """Array functions and operators (PostgreSQL manual, 9.19). Comparisons are in `comparison_operators`.
 
-An array value is a list, nested for additional dimensions. Lower bounds are not stored: arrays start at 1, and
-int2vector and oidvector at 0, so `lower_bound` derives the bound from the argument's type. Elements are compared by
-their type's hash key, which makes membership tests set lookups.
+`frontend.types.arrays` describes the values and their lower bounds. Elements are compared by their type's hash key,
+which makes membership tests set lookups.
 """
 
 from __future__ import annotations
@@ -12,12 +11,21 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from frontend.builtin.registry import scalar, set_returning, unchanged
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
 from frontend.sql.functions.comparison_operators import refuse_geometric
-from frontend.types import oids
-from frontend.types.arrays import DIMENSIONS_MAX, ELEMENTS_MAX, dimensions, flatten
+from frontend.types.arrays import (
+    VECTOR_ELEMENTS,
+    check_dimension_count,
+    dimensions,
+    element_count,
+    flatten,
+    format_bounds,
+    lower_bounds,
+    with_bounds,
+    with_bounds_of,
+)
 from frontend.types.casts import element_type
 from frontend.types.collators import Collator, equality_key, order_key
 from frontend.types.pg_type import UNORDERED
@@ -27,9 +35,17 @@ Array = list[Any]
 Types = tuple[int, ...]
 
 
-def lower_bound(oid: int) -> int:
-    """Return the subscript of the first element for the array type `oid`."""
-    return 0 if oid in (oids.INT2VECTOR, oids.OIDVECTOR) else 1
+def _bounds(array: Array, array_type: int) -> tuple[tuple[int, ...], list[int]]:
+    """Return (lower bounds, lengths). An int2vector or oidvector starts at 0, even if it is empty."""
+    return ((0,), [len(array)]) if array_type in VECTOR_ELEMENTS else (lower_bounds(array), dimensions(array))
+
+
+def _subscripts(array: Array, dimension: int, array_type: int) -> range | None:
+    """Return the subscripts of a dimension, or None if the array does not have it."""
+    if dimension == 1 and type(array) is list and array_type not in VECTOR_ELEMENTS:
+        return range(1, len(array) + 1) or None
+    (bounds, shape), place = _bounds(array, array_type), dimension - 1
+    return range(bounds[place], bounds[place] + shape[place]) if 0 <= place < len(shape) else None
 
 
 def _key(array_type: int, collator: Collator | None) -> Callable[[Any], Any]:
@@ -47,8 +63,7 @@ def array_ndims(array: Array) -> int | None:
 
 @scalar("array_dims(anyarray)", typed=True)
 def array_dims(array: Array, *, argument_types: Types) -> str | None:
-    low = lower_bound(argument_types[0])
-    return "".join(f"[{low}:{size + low - 1}]" for size in dimensions(array)) or None
+    return format_bounds(*_bounds(array, argument_types[0])) or None
 
 
 @scalar("array_length(anyarray,int4)")
@@ -61,13 +76,14 @@ def array_length(array: Array, dimension: int) -> int | None:
 
 @scalar("array_lower(anyarray,int4)", typed=True)
 def array_lower(array: Array, dimension: int, *, argument_types: Types) -> int | None:
-    return lower_bound(argument_types[0]) if 0 < dimension <= len(dimensions(array)) else None
+    subscripts = _subscripts(array, dimension, argument_types[0])
+    return None if subscripts is None else subscripts.start
 
 
 @scalar("array_upper(anyarray,int4)", typed=True)
 def array_upper(array: Array, dimension: int, *, argument_types: Types) -> int | None:
-    size = array_length(array, dimension)
-    return None if size is None else size + lower_bound(argument_types[0]) - 1
+    subscripts = _subscripts(array, dimension, argument_types[0])
+    return None if subscripts is None else subscripts.stop - 1
 
 
 @scalar("cardinality(anyarray)")
@@ -79,7 +95,7 @@ def cardinality(array: Array) -> int:
 
 
 def _check_flat(array: Array) -> None:
-    if len(dimensions(array)) > 1:
+    if array and isinstance(array[0], list):
         raise SqlError("22000", "argument must be empty or one-dimensional array")
 
 
@@ -88,7 +104,7 @@ def array_append(array: Array | None, value: Any) -> Array:
     if array is None:
         return [value]
     _check_flat(array)
-    return [*array, value]
+    return with_bounds_of(array, [*array, value])
 
 
 @scalar("array_prepend(anycompatible,anycompatiblearray)")
@@ -96,7 +112,9 @@ def array_prepend(value: Any, array: Array | None) -> Array:
     if array is None:
         return [value]
     _check_flat(array)
-    return [value, *array]
+    if lower_bounds(array) == (-(2**31),):  # PostgreSQL first puts the element before the lower bound.
+        raise SqlError("22003", "integer out of range")
+    return with_bounds_of(array, [value, *array])
 
 
 @scalar("array_cat(anycompatiblearray,anycompatiblearray)")
@@ -108,10 +126,12 @@ def array_cat(left: Array | None, right: Array | None) -> Array | None:
     """
     if left is None or right is None:
         return right if left is None else left
-    left_shape, right_shape = dimensions(left), dimensions(right)
-    if not left_shape or not right_shape:
-        return right if not left_shape else left
+    if not left or not right:
+        return left or right
     check_element_count(len(left) + len(right))
+    if not isinstance(left[0], list) and not isinstance(right[0], list):
+        return with_bounds_of(left, left + right)
+    left_shape, right_shape = dimensions(left), dimensions(right)
     difference = len(left_shape) - len(right_shape)
     if abs(difference) > 1:
         raise SqlError(
@@ -121,12 +141,13 @@ def array_cat(left: Array | None, right: Array | None) -> Array | None:
                 f"Arrays of {len(left_shape)} and {len(right_shape)} dimensions are not compatible for concatenation."
             ),
         )
-    if difference == 0 and left_shape[1:] == right_shape[1:]:
-        return left + right
-    if difference == 1 and left_shape[1:] == right_shape:
-        return [*left, right]
-    if difference == -1 and left_shape == right_shape[1:]:
-        return [left, *right]
+    left_bounds, right_bounds = lower_bounds(left), lower_bounds(right)
+    if difference == 0 and left_shape[1:] == right_shape[1:] and left_bounds[1:] == right_bounds[1:]:
+        return with_bounds_of(left, left + right)
+    if difference == 1 and left_shape[1:] == right_shape and left_bounds[1:] == right_bounds:
+        return with_bounds_of(left, [*left, list(right)])
+    if difference == -1 and left_shape == right_shape[1:] and left_bounds == right_bounds[1:]:
+        return with_bounds_of(right, [list(left), *right])
     detail = (
         "Arrays with differing element dimensions are not compatible for concatenation."
         if difference == 0
@@ -139,34 +160,22 @@ def array_cat(left: Array | None, right: Array | None) -> Array | None:
 def array_fill(value: Any, shape: Array | None, *bounds: Array | None) -> Array:
     if shape is None or None in bounds:
         raise SqlError("22004", "dimension array or low bound array cannot be null")
-    for given, name in ((shape, "Dimension"), *((bound, "Low bound") for bound in bounds)):
+    for given in (shape, *bounds):
         assert given is not None
         if len(dimensions(given)) > 1:
-            raise SqlError("2202E", "wrong number of array subscripts", detail=f"{name} array must be one dimensional.")
-    if None in shape:
-        raise SqlError("22004", "dimension values cannot be null")
-    if len(shape) > DIMENSIONS_MAX:
-        raise SqlError(
-            "54000",
-            f"number of array dimensions ({len(shape)}) exceeds the maximum allowed ({DIMENSIONS_MAX})",
-        )
-    for bound in bounds:
-        assert bound is not None
-        if None in bound:
+            raise SqlError(
+                "2202E", "wrong number of array subscripts", detail="Dimension array must be one dimensional."
+            )
+        if None in given:
             raise SqlError("22004", "dimension values cannot be null")
-        if len(bound) != len(shape):
+        check_dimension_count(len(shape))
+        if len(given) != len(shape):
             raise SqlError(
                 "2202E",
                 "wrong number of array subscripts",
                 detail="Low bound array has different size than dimensions array.",
             )
-        if any(low != 1 for low in bound):
-            raise unsupported("an array with a lower bound other than 1")
-    size = 1
-    for length in shape or [0]:
-        size *= length
-        if length < 0 or size > ELEMENTS_MAX:
-            raise SqlError("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
+    size = element_count(shape)
     if size == 0:
         return []
     check_element_count(size)
@@ -176,12 +185,12 @@ def array_fill(value: Any, shape: Array | None, *bounds: Array | None) -> Array:
             return [value] * shape[level]
         return [fill(level + 1) for _ in range(shape[level])]
 
-    return fill(0)
+    return with_bounds(fill(0), (bounds and bounds[0]) or ())
 
 
 @scalar("array_reverse(anyarray)")
 def array_reverse(array: Array) -> Array:
-    return array[::-1]
+    return with_bounds_of(array, array[::-1])
 
 
 @scalar("array_sort(anyarray)", "array_sort(anyarray,bool)", "array_sort(anyarray,bool,bool)", typed=True)
@@ -202,7 +211,8 @@ def array_sort(
     key = order_key(argument_types[0] if isinstance(array[0], list) else element, collator)
     values = sorted([value for value in array if value is not None], key=key, reverse=descending)
     nulls = [None] * (len(array) - len(values))
-    return nulls + values if (descending if nulls_first is None else nulls_first) else values + nulls
+    nulls_first = descending if nulls_first is None else nulls_first
+    return with_bounds_of(array, nulls + values if nulls_first else values + nulls)
 
 
 @scalar("trim_array(anyarray,int4)")
@@ -216,9 +226,10 @@ def trim_array(array: Array, count: int) -> Array:
 
 
 def _positions(array: Array, value: Any, array_type: int, collator: Collator | None) -> Iterable[int]:
-    if len(dimensions(array)) > 1:
+    bounds, shape = _bounds(array, array_type)
+    if len(shape) > 1:
         raise SqlError("0A000", "searching for elements in multidimensional arrays is not supported")
-    low = lower_bound(array_type)
+    low = bounds[0] if bounds else 1
     if value is None:
         return (place + low for place, item in enumerate(array) if item is None)
     key = _key(array_type, collator)
@@ -263,10 +274,10 @@ def array_remove(
     if len(dimensions(array)) > 1:
         raise SqlError("0A000", "removing elements from multidimensional arrays is not supported")
     if value is None:
-        return [item for item in array if item is not None]
+        return with_bounds_of(array, [item for item in array if item is not None])
     key = _key(argument_types[0], collator)
     wanted = key(value)
-    return [item for item in array if item is None or key(item) != wanted]
+    return with_bounds_of(array, [item for item in array if item is None or key(item) != wanted])
 
 
 @scalar("array_replace(anycompatiblearray,anycompatible,anycompatible)", typed=True)
@@ -288,7 +299,7 @@ def array_replace(
                 result.append(new if is_wanted else item)
         return result
 
-    return replace(array)
+    return with_bounds_of(array, replace(array))
 
 
 # ── containment ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -322,14 +333,14 @@ def array_overlap(left: Array, right: Array, *, argument_types: Types, collator:
 
 @scalar("array_shuffle(anyarray)", context=True)
 def array_shuffle(context: Context, array: Array) -> Array:
-    return context.random.sample(array, len(array))
+    return with_bounds_of(array, context.random.sample(array, len(array)))
 
 
 @scalar("array_sample(anyarray,int4)", context=True)
 def array_sample(context: Context, array: Array, count: int) -> Array:
     if not 0 <= count <= len(array):
         raise SqlError("22023", f"sample size must be between 0 and {len(array)}")
-    return context.random.sample(array, count)
+    return with_bounds(context.random.sample(array, count), (1, *lower_bounds(array)[1:]))
 
 
 # ── rows ────────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -348,9 +359,5 @@ def expand_array(array: Array) -> Iterable[tuple[Any, int]]:
 
 @set_returning("generate_subscripts(anyarray,int4)", "generate_subscripts(anyarray,int4,bool)", typed=True)
 def generate_subscripts(array: Array, dimension: int, reverse: bool = False, *, argument_types: Types) -> Iterable[int]:
-    size = array_length(array, dimension)
-    if size is None:
-        return ()
-    low = lower_bound(argument_types[0])
-    subscripts = range(low, low + size)
+    subscripts = _subscripts(array, dimension, argument_types[0]) or range(0)
     return reversed(subscripts) if reverse else subscripts

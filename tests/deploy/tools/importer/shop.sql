@@ -73,7 +73,7 @@ INSERT INTO remark VALUES (1, 2, '2021-01-01');
 INSERT INTO by_index VALUES ('a', 1), ('b', 2);
 INSERT INTO whole VALUES (1.0, '{}', NULL), (1.0, '{}', NULL), (1.0, '{}', NULL), (1.00, '{}', NULL), (2, NULL, repeat('x', 9000));
 INSERT INTO long_key VALUES (repeat('k', 2200), 1);
-INSERT INTO array_key VALUES ('{1}'), ('{1,2}'), ('{}');
+INSERT INTO array_key VALUES ('{1}'), ('{1,2}'), ('[0:1]={1,2}'), ('{}');
 INSERT INTO ranked SELECT n, n FROM generate_series(1, 100) n;
 INSERT INTO keyless VALUES (1), (1), (2);
 INSERT INTO only_unique VALUES (1), (2);

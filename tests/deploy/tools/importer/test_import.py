@@ -107,7 +107,7 @@ def test_report_changes_nothing(move: Move) -> None:
         CREATE FUNCTION parsed() RETURNS bool LANGUAGE sql AS 'SELECT NULL::xml IS DOCUMENT';
         CREATE FOREIGN DATA WRAPPER wrapper; CREATE SERVER far FOREIGN DATA WRAPPER wrapper;
         CREATE USER MAPPING FOR postgres SERVER far OPTIONS (password 'hunter2');
-        CREATE TABLE bounds (id int PRIMARY KEY, numbers int[]); INSERT INTO bounds VALUES (1, '[0:0]={{1}}');
+        CREATE TABLE basic (id int PRIMARY KEY, a text CHECK ('x' ~ a)); INSERT INTO basic VALUES (1, '(?b)x');
         CREATE TABLE keyless (n int); CREATE UNLOGGED TABLE cache (n int); CREATE TABLE taken (id int PRIMARY KEY);
         SELECT lo_create(0); ALTER DATABASE {move.name} SET work_mem = '1MB'"""
     )
@@ -116,7 +116,7 @@ def test_report_changes_nothing(move: Move) -> None:
     found = findings(output)
     for name, words in {
         '"Missing role"': "Must be corrected: These roles do not exist",
-        "public.bounds": "Must be corrected: The rows cannot be copied",
+        "public.basic": "Must be corrected: The rows cannot be copied",
         "table public.taken": "Must be corrected: These objects already exist",
         "rule public.t quiet": "Not supported: 0A000",
         "table public.documents": "Not supported: 0A000",
@@ -242,13 +242,13 @@ def test_lost_changes_are_an_error(move: Move) -> None:
 
 def test_a_refused_value_is_left_behind_once_the_source_is_corrected(move: Move) -> None:
     move.source.execute(
-        "CREATE TABLE t (id int PRIMARY KEY, a int[]); CREATE TABLE u (id int PRIMARY KEY REFERENCES t)"
+        "CREATE TABLE t (id int PRIMARY KEY, a text CHECK ('x' ~ a)); CREATE TABLE u (id int PRIMARY KEY REFERENCES t)"
     )
     move.pause_when_ready()
     assert "has started" in move.run("--check", status=1)
-    move.source.execute("INSERT INTO t VALUES (1, '[0:1]={1,2}'); INSERT INTO u VALUES (1)")
+    move.source.execute("INSERT INTO t VALUES (1, '(?b)x'); INSERT INTO u VALUES (1)")  # a basic regular expression
     assert "a changed row of public.t cannot be imported" in move.run(status=1)
-    move.source.execute("UPDATE t SET a = '{1,2}'")
+    move.source.execute("UPDATE t SET a = 'x'")
     with psycopg.connect(move.dsn) as writer:
         writer.execute("INSERT INTO t VALUES (2); SELECT pg_sleep(1.1)")
         command = move.start("--cut-over").wait_for(f"Waiting for process {writer.info.backend_pid} ")

@@ -75,11 +75,8 @@ def convert(source: str, target: str, literal: str) -> str | None | tuple[str, s
 def _is_left_out(source: str, target: str) -> bool:
     """Check whether a cast is excluded from the comparison.
 
-    In PostgreSQL, an array cast from a vector keeps the lower bound 0, and invalid text cast to a vector or to regtype
-    raises unusual errors.
+    In PostgreSQL, invalid text cast to a vector or to regtype raises unusual errors.
     """
-    if source in ("int2vector", "oidvector") and target.endswith("[]"):
-        return True
     return target in ("int2vector", "oidvector", "regtype") and source in ("text", "varchar", "bpchar", "name")
 
 
