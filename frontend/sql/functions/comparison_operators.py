@@ -35,6 +35,7 @@ from frontend.types.floats import float_key
 from frontend.types.interval import interval_key
 from frontend.types.json_types import compare_jsonb, jsonb_equal, jsonb_key
 from frontend.types.numeric import numeric_key
+from frontend.types.records import field_types
 from frontend.types.registry import hash_key, sort_key, type_by_oid
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 from storage.encoding.records import Record
@@ -216,13 +217,35 @@ def _refuse_nested_geometric(left: Any, right: Any) -> None:
                 return
 
 
+def _dissimilar(context: Context, one: int, other: int, place: int) -> SqlError:
+    pair = " and ".join(map(Types(context.catalog).name, (one, other)))
+    return SqlError("42804", f"cannot compare dissimilar column types {pair} at record column {place + 1}")
+
+
+@scalar("btrecordimagecmp(record,record)", context=True)
+def compare_images(context: Context, left: Record, right: Record) -> int:
+    """Compare two rows by the binary format of their fields, which tells 1.0 from 1.00. NULLs sort last."""
+    for place, (oid, other) in enumerate(zip(field_types(left), field_types(right), strict=False)):
+        if oid != other:
+            raise _dissimilar(context, oid, other, place)
+        send = type_by_oid(oid).send
+        images = [(1,) if row[place] is None else (0, send(row[place], context)) for row in (left, right)]
+        if order := three_way(*images):
+            return order
+    if len(left) != len(right):
+        raise SqlError("42804", "cannot compare record types with different numbers of columns")
+    return 0
+
+
+def _by_images(compare: Callable[[int, int], bool]) -> Callable[..., bool]:
+    return lambda context, left, right: compare(compare_images(context, left, right), 0)
+
+
 def _require_alike(left: Record, right: Record, context: Context) -> None:
     """Raise 42804 if two records differ in a field type or in length before they differ in a value."""
     for place, (one, other) in enumerate(zip(left.types, right.types, strict=False)):
         if one != other and oids.UNKNOWN not in (one, other):
-            types = Types(context.catalog)
-            pair = f"{types.name(one)} and {types.name(other)}"
-            raise SqlError("42804", f"cannot compare dissimilar column types {pair} at record column {place + 1}")
+            raise _dissimilar(context, one, other, place)
         refuse_geometric(one)
         if left[place] != right[place]:
             return
@@ -263,6 +286,8 @@ def _polymorphic(
 
 
 def _register_operators() -> None:
+    for compare in OPERATORS.values():
+        scalar(f"record_image_{compare.__name__}(record,record)", context=True)(_by_images(compare))
     for fact in procs.all_operators():
         symbol = _PATTERN_OPERATORS.get(fact.name, fact.name)
         if symbol not in OPERATORS or not fact.function or fact.kind != "b":

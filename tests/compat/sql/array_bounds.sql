@@ -16,7 +16,7 @@ SELECT * FROM json_to_record('{"a": "[0:1]={1,2}"}') AS r (a int[]);
 -- Vectors start at 0.
 SELECT v::int2[], v::int8[], v::text[], v[0], v[0:1], (v::int2[])[0:0], v || 9::int2, 9 || v, v || v, array_remove(v, 4::int2), array_position(v, 4) FROM (VALUES ('3 4'::int2vector), (NULL)) t (v);
 SELECT v::regtype[], (v::regtype[])[0], v::oid[] = '{23,25}', v::oid[] @> '{23}', array_dims(v) FROM (VALUES ('23 25'::oidvector)) t (v);
-SELECT v::oid[]::text, array_dims(v), array_lower(v, 1), array_upper(v, 1) FROM (VALUES (''::oidvector)) t (v);
+SELECT v::oid[]::text, array_dims(v), array_length(v, 1), array_lower(v, 1), array_upper(v, 1) FROM (VALUES (''::oidvector)) t (v);
 -- Keys
 CREATE TABLE k (a int[] PRIMARY KEY, b int[], n serial);
 COPY k (a) FROM STDIN;

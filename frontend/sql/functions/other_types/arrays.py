@@ -66,10 +66,10 @@ def array_dims(array: Array, *, argument_types: Types) -> str | None:
     return format_bounds(*_bounds(array, argument_types[0])) or None
 
 
-@scalar("array_length(anyarray,int4)")
-def array_length(array: Array, dimension: int) -> int | None:
+@scalar("array_length(anyarray,int4)", typed=True)
+def array_length(array: Array, dimension: int, *, argument_types: Types) -> int | None:
     if dimension == 1:
-        return len(array) or None
+        return len(array) if array or argument_types[0] in VECTOR_ELEMENTS else None
     shape = dimensions(array)
     return shape[dimension - 1] if 0 < dimension <= len(shape) else None
 
