@@ -63,7 +63,7 @@ _LINEAR = """
     bool ceil ceiling div float4 float8 floor int2 int4 int8 mod numeric numeric_add numeric_div numeric_mod numeric_mul
     numeric_sub numeric_uminus round sign trunc
     array_eq array_ne array_position array_positions array_remove array_replace array_to_string arraycontained
-    arraycontains arrayoverlap record_eq record_ne
+    arraycontains arrayoverlap record_eq record_ne record_image_eq record_image_ne
     array_to_json json_build_array json_build_object jsonb_build_array jsonb_build_object row_to_json to_json to_jsonb
     json_array_element json_array_element_text json_array_elements json_array_elements_text json_array_length json_each
     json_each_text json_extract_path json_extract_path_text json_object_field json_object_field_text json_object_keys

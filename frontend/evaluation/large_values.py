@@ -39,6 +39,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import ROUTINE_STEPS, WITH_FALLBACK
+from storage.encoding.arrays import ShiftedArray
 
 Result = TypeVar("Result")
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -64,6 +65,7 @@ This covers routines, cursors, arguments of EXECUTE and AS OF, and commands othe
 TEXT_BYTES_MAX = 0x3FFFFFFF
 """PostgreSQL's MaxAllocSize."""
 
+_ARRAYS = (list, ShiftedArray)
 ELEMENT_BYTES = 8
 """The size of an array element or a field, in addition to that of its value if it has a variable size."""
 
@@ -107,7 +109,7 @@ def value_bytes(value: Any) -> int:
     if not isinstance(value, (list, tuple)):
         return 0
     size = _CONTAINER_BYTES + ELEMENT_BYTES * len(value)
-    if isinstance(value, list):  # Its elements have one type.
+    if kind in _ARRAYS:  # Its elements have one type.
         kind = type(next(filter(None, value), None))
         if kind is str or kind is bytes:
             return size + sum(map(len, filter(None, value)))

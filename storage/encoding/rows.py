@@ -83,6 +83,8 @@ RANGE_ARRAYS = {
 }  # fmt: skip
 """Element type OID by array type OID, for arrays of ranges and multiranges."""
 _ARRAY_ELEMENT = {1231: NUMERIC_OID, 1187: INTERVAL_OID, 1270: TIMETZ_OID, TIDARRAY_OID: TID_OID, **RANGE_ARRAYS}
+_NATIVE = frozenset({16, 20, 21, 23, 25, 1042, 1043, 1114, 1184})
+"""The most common types that need no conversion. Planning asks about each column."""
 
 Restorer = Callable[[Any], Any]
 
@@ -146,6 +148,8 @@ def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
 
     Returns None instead of a function if the type's values need no conversion.
     """
+    if type_oid in _NATIVE:
+        return None
     restore = _content_restorer(form_of(type_oid), fields)
     if not may_be_array(type_oid):
         return restore
@@ -228,6 +232,8 @@ def restore_records(restore: Restorer, value: Any) -> Any:
 
 def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | None:
     """Return the inverse of `restorer` for a type, or None if msgpack can encode its values directly."""
+    if type_oid in _NATIVE:
+        return None
     store = _content_storer(form_of(type_oid), fields)
     if not may_be_array(type_oid):
         return store

@@ -10,6 +10,7 @@ import itertools
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
+from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -21,6 +22,7 @@ from frontend.sql import functions
 from frontend.types import oids
 from frontend.types.arrays import array_key, with_bounds
 from storage.encoding.keys import value_encoder
+from tests.compat.differential import differences
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -144,6 +146,13 @@ def test_spilled_and_large_values(both: list[Connection]) -> None:
     assert not _differences(both, f"SELECT array_dims(a) FROM ({rows} ORDER BY 1) v (a)")
     large = "array_fill(repeat('x', 100000), '{200}', '{-3}')"
     assert not _differences(both, f"SELECT array_dims(array_replace({large}, $1::text, 'b'))")
+
+
+@pytest.mark.slow
+def test_forked_workers(oracle: Oracle) -> None:
+    with Server(slice_ms_max="0") as server:
+        found = differences(Path(__file__).parent / "sql" / "array_bounds.sql", server.dsn, oracle.dsn, "extended")
+    assert not found, "\n".join(found)
 
 
 @pytest.mark.parametrize(

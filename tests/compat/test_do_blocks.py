@@ -60,7 +60,7 @@ UNSUPPORTED = [
     "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
     "EXECUTE 'CREATE TEMP TABLE heir () INHERITS (pg_class)'",
     "PERFORM '1'::money",
-    "PERFORM pg_input_is_valid('<a/>', 'xml')",
+    "PERFORM pg_input_is_valid('{1}', 'oidvector[]')",
     "ALTER TABLE t ADD s information_schema.sql_identifier",
     "PERFORM NULL::pg_class",
     "PERFORM ctid FROM pg_class",
