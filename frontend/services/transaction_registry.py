@@ -210,7 +210,8 @@ class TransactionRegistry:
                     self._silent[seen] = polls + 1
                     continue
                 logger.warning("node %d has stopped sending heartbeats: aborting one of its transactions", node)
-                locks.append((_heartbeat_key(ticket), int(LockStrength.EXCLUSIVE)))  # A newer heartbeat wins.
+                # A newer heartbeat wins, but the removals of one node's rows must not conflict with each other.
+                locks.append((_heartbeat_key(ticket), int(LockStrength.SHARE)))
             backend.journal.propose(self._removal(key, [ticket], locks), lambda _: None)
 
     def _write_heartbeat(self) -> None:

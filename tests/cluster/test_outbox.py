@@ -6,7 +6,7 @@ import random
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import cycle
 from pathlib import Path
 from threading import Event
@@ -107,3 +107,16 @@ def test_a_long_transaction_is_aborted_only_if_its_node_is_silent(cluster: Local
         with pytest.raises(psycopg.errors.SerializationFailure, match="aborted by another node"):
             late.execute("COMMIT")
         assert value(reader, "SELECT count(*) FROM outbox") == 0
+
+
+def test_the_transactions_of_a_dead_node_are_aborted_together(cluster: LocalCluster) -> None:
+    leader, count = lead(cluster), 8
+    [other] = set(full_nodes(cluster)) - {leader}
+    with connect(cluster, leader) as reader, ExitStack() as writers:
+        for _ in range(count):
+            writers.callback((writer := connect(cluster, other)).close)
+            writer.execute("BEGIN; SELECT pg_current_xact_id()")
+        later = value(reader, "SELECT pg_current_xact_id()")
+        cluster.kill(other)
+        eventually(lambda: value(reader, f"SELECT {XMIN} > '{later}'"), 300)
+    assert count <= cluster.log(leader).read_text().count("aborting one of its transactions") <= 2 * count
