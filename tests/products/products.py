@@ -37,6 +37,7 @@ class Product:
         needs_http: The program uses SQL over HTTP, which PostgreSQL does not have.
         python: The version of Python that the product needs, which uv finds or downloads. By default that of the tests.
         released_before: A date that limits all packages, if the product fails with later versions of its dependencies.
+        node_min: The oldest major version of Node.js that the product supports.
     """
 
     name: str
@@ -47,6 +48,7 @@ class Product:
     needs_http: bool = False
     python: str = ""
     released_before: str = ""
+    node_min: int = 0
 
     @property
     def is_python(self) -> bool:
@@ -97,6 +99,8 @@ PRODUCTS = (
     Product("knex", "knex_crud.mjs", ("knex", "objection", "pg")),
     Product("prisma", "prisma_crud.mjs", ("prisma@6.19", "@prisma/client@6.19", "@prisma/adapter-pg@6.19")),
     Product("directus", "directus_items.mjs", ("directus@11",), ("isolated-vm",)),
+    Product("emmett", "emmett_events.mjs", ("@event-driven-io/emmett-postgresql", "pg")),
+    Product("zero", "zero_sync.mjs", ("@rocicorp/zero", "pg"), node_min=22),
 )
 
 
@@ -164,6 +168,17 @@ def _version(product: Product, directory: Path) -> str:
     return version
 
 
+def missing_program(product: Product) -> str:
+    """Return the name of a program that the product needs and this machine lacks, or ""."""
+    if not product.is_python and shutil.which("npm") is None:
+        return "Node.js with npm"
+    if product.node_min and int(_run(["node", "--version"])[1:].partition(".")[0]) < product.node_min:
+        return f"Node.js {product.node_min} or later"
+    if product.name == "liquibase" and shutil.which("java") is None:
+        return "Java"
+    return "" if shutil.which(product.on_path) else product.on_path
+
+
 def try_out(product: Product, port: int, http_port: int = 0) -> Outcome:
     """Run the product's program against 127.0.0.1:`port`, whose database `postgres` must be empty."""
     variables = {
@@ -180,8 +195,8 @@ def try_out(product: Product, port: int, http_port: int = 0) -> Outcome:
 
 def run_program(product: Product, variables: dict[str, str]) -> Outcome:
     """Install the product if needed, and run its program with these additional environment variables."""
-    if product.on_path and shutil.which(product.on_path) is None:
-        return Outcome("", False, f"not installed: {product.on_path} is not on the PATH")
+    if missing := missing_program(product):
+        return Outcome("", False, f"not installed: {missing} is not on the PATH")
     try:
         installed = environment(product)
     except (subprocess.CalledProcessError, FileNotFoundError) as error:
