@@ -49,6 +49,7 @@ COLUMNS = [
     ("mood[]", "{sad,NULL}", "VARCHAR[]", "[sad, NULL]"),
     ("money", "1.5", "VARCHAR", "$1.50"),
     ("bool[]", "{t}", "BOOLEAN[]", "[true]"),
+    ("int[]", "[0:0]={1}", "VARCHAR", "[0:0]={1}"),
     ("int[]", "{{1},{2}}", "VARCHAR", "{{1},{2}}"),
 ]
 
