@@ -9,6 +9,7 @@ from msgspec import Struct
 
 if TYPE_CHECKING:
     from frontend.builtin.registry import Accumulator
+    from frontend.evaluation.ddl_report import DdlEvent
     from frontend.evaluation.trigger_data import Row, TriggerData
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Table, View
@@ -55,6 +56,7 @@ class Routines(Protocol):
 
     depth: int
     is_compiling: bool
+    ddl_event: DdlEvent | None
 
     def call(self, site: CallSite, arguments: Sequence[Any]) -> Any:
         """Run a function and return its value. The caller has handled NULL arguments of a strict function."""
@@ -70,6 +72,12 @@ class Routines(Protocol):
 
         If `types` is empty, any columns are accepted, and each row is a `Record` that carries their types.
         """
+
+    def run_script(self, text: str, extension: int, role: int | None) -> None:
+        """Run a script of the extension with this OID inside the current statement, as `role` if that is given."""
+
+    def mark_configuration(self, table: int, condition: str) -> None:
+        """Execute pg_extension_config_dump() for the running script."""
 
     def accumulator(self, site: CallSite) -> Accumulator:
         """Return the initial state of a user-defined aggregate."""

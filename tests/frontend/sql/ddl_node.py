@@ -177,7 +177,7 @@ class TestSession:
         return False
 
     locks_changes = True
-    copier = None
+    copier = report = None
 
     def lock_tables(self, relations: object, mode: int) -> None:
         """Take no locks, because this node has no lock table."""
@@ -290,6 +290,9 @@ class TestSession:
 
     def replication_slots(self) -> Iterable[SlotRow]:
         return []
+
+    def extension_directory(self) -> None:
+        return None
 
     def password_use(self, role: str) -> PasswordUse:
         """Return what logins would do with a password that SQL sets for a role."""

@@ -22,6 +22,7 @@ from frontend.sql.ddl.arguments.routine_names import find_function, missing_part
 from frontend.sql.ddl.arguments.setting_values import written_value
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
+from frontend.sql.ddl.extension_scripts import require_member
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import ObjectKind, change_member_owner, implements
 from frontend.sql.ddl.stored import expressions, standard_bodies
@@ -248,10 +249,10 @@ def require_inferable(types: Types, result: int, inputs: Sequence[int], what: st
 
 def _check_types(types: Types, routine: Routine) -> None:
     language = "SQL" if routine.language == "sql" else "PL/pgSQL"
-    results = (oids.RECORD, oids.VOID) if language == "SQL" else (oids.RECORD, oids.VOID, oids.TRIGGER)
+    results = (
+        (oids.RECORD, oids.VOID) if language == "SQL" else (oids.RECORD, oids.VOID, oids.TRIGGER, oids.EVENT_TRIGGER)
+    )
     code = "42P13" if language == "SQL" else "0A000"
-    if routine.type == oids.EVENT_TRIGGER:
-        raise unsupported("an event trigger function")
     if types.fact(routine.type).kind == "p" and routine.type not in (*results, *POLYMORPHIC):
         raise SqlError(code, f"{language} functions cannot return type {types.name(routine.type)}")
     others = [each.type for each in routine.parameters if each.type not in (routine.type, oids.RECORD, *POLYMORPHIC)]
@@ -264,6 +265,10 @@ def _check_types(types: Types, routine: Routine) -> None:
     if routine.type == oids.TRIGGER and routine.parameters:
         hint = "The arguments of the trigger can be accessed through TG_NARGS and TG_ARGV instead."
         raise invalid("trigger functions cannot have declared arguments", hint=hint)
+    if routine.type == oids.EVENT_TRIGGER and routine.parameters:
+        error = invalid("event trigger functions cannot have declared arguments")
+        error.context = f'compilation of PL/pgSQL function "{routine.name}" near line 1'
+        raise error
 
 
 def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -> Routine:
@@ -281,8 +286,12 @@ def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -
     else:
         names.require_owner(environment, old)
         _check_replacement(environment, old, routine)
+        if draft.extension:
+            require_member(environment, old, is_replaced=True)
         routine = replace(routine, oid=old.oid, owner=old.owner, acl=old.acl, comment=old.comment, version=old.version)
     draft.put(routine)
+    if environment.report is not None:
+        environment.report.routine = routine.oid
     draft.rely_on(routine.schema, *[oid for _, oid in routine.support])
     return routine
 

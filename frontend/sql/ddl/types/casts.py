@@ -8,6 +8,7 @@ from frontend.builtin.procs import Proc, cast_between
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl.arguments.routine_names import find_function, rely_on_function
+from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.kinds import ObjectKind, implements, skip_missing
 from frontend.sql.ddl.stored.definitions import record_of
@@ -120,14 +121,17 @@ class _Casts(ObjectKind):
     def drop(self, environment: DdlEnvironment, node: ast.Drop) -> None:
         # Nothing depends on a cast, because stored definitions have their own copies.
         with skip_missing(environment, node.if_exists):
-            environment.draft.drop(_find_owned(environment, node.functions[0], as_written=node.if_exists).oid)
+            cast = find_owned_cast(environment, node.functions[0], as_written=node.if_exists)
+            Removal(environment, cascade=node.cascade).run(DropTarget.of(cast))
 
     def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
         assert node.function is not None
-        environment.draft.put(replace(_find_owned(environment, node.function), comment=node.text))
+        environment.draft.put(replace(find_owned_cast(environment, node.function), comment=node.text))
 
 
-def _find_owned(environment: DdlEnvironment, signature: ast.FunctionSignature, *, as_written: bool = False) -> UserCast:
+def find_owned_cast(
+    environment: DdlEnvironment, signature: ast.FunctionSignature, *, as_written: bool = False
+) -> UserCast:
     """Return a cast, or raise 42704, 42501 or 0A000. With `as_written`, 42704 names the types as the statement does."""
     catalog = environment.draft.catalog
     source, target = _resolve(environment, signature)
