@@ -139,7 +139,6 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TABLE x (a money)",
     ],
     "`COPY` with a server-side file or program": ["COPY page_t TO '/tmp/x'", "COPY page_t FROM PROGRAM 'true'"],
-    "`COPY FROM … WHERE`": ["COPY page_t FROM STDIN WHERE a > 1"],
     "Physical replication": ["SELECT pg_create_physical_replication_slot('s')"],
     "Two-phase decoding in replication slots": [
         "SELECT pg_create_logical_replication_slot('page', 'pgoutput', false, true)"

@@ -260,15 +260,13 @@ def _prepared(
     without_default = [column.name for column in columns if column.default is None and not column.identity]
     decoder = make_decoder(options, names, without_default)
     yield TICK
-    inserter = _Inserter(client, table, columns, options, recoder)
+    inserter = _Inserter(client, table, columns, options, recoder, node.where)
     with inserter.using_tables():
         inserter.begin()
     return options, recoder, decoder, inserter
 
 
 def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
-    if node.where is not None:
-        raise unsupported("COPY FROM … WHERE")
     transaction = client.block.current()
     options, recoder, decoder, inserter = yield from client.runner.execute(lambda: _prepared(client, node))
     if client.block.statement.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
@@ -324,7 +322,7 @@ class _Inserter:
 
     Attributes:
         writes_columns: Whole batches are written directly, bypassing the plan, which might read its own writes.
-        skipped: The number of rows for which a trigger has returned NULL.
+        skipped: The number of rows that fail the WHERE condition, or for which a trigger has returned NULL.
 
     If the plan calls routines, all its executions share one queue, so that COPY is one statement for triggers.
     """
@@ -336,7 +334,9 @@ class _Inserter:
         columns: list[TableColumn],
         options: CopyOptions,
         recoder: Recoder | None,
+        where: ast.Expression | None,
     ) -> None:
+        self._where = where
         binary = options.format == "binary"
         self._client = client
         self.table = table
@@ -354,7 +354,7 @@ class _Inserter:
         insert = planned.bound.plan
         assert isinstance(insert, Insert)
         self._target = insert.target
-        is_bulk = ENABLED.bulk_inserts and self._events is None
+        is_bulk = ENABLED.bulk_inserts and self._events is None and where is None
         self._assemble = assembler(insert, self.columns, convert, client.context) if is_bulk else None
         self._writer = row_writer(insert.target) if self._assemble is not None else None
         self._references: ReferencedKeys | None = None
@@ -368,7 +368,7 @@ class _Inserter:
                 self._references = gatherer()
         self.writes_columns = self._writer is not None
         self._prefetching: tuple[Callable[[ExecutionState], list[Any]], AffectedConstraints] | None = None
-        if client.view.store.is_remote and ENABLED.batched_reads and self._events is None:
+        if client.view.store.is_remote and ENABLED.batched_reads and self._events is None and where is None:
             links = AffectedConstraints(insert.target, row_writer(insert.target), None)
             self._prefetching = compile_new_row(insert), links
         # keyed by the indexes of the non-DEFAULT fields
@@ -389,6 +389,7 @@ class _Inserter:
             columns=[ast.InsertColumn(name=column.name) for column in columns],
             query=ast.Select(values=[values]) if columns else None,
             overriding="system" if any(column.identity for column in columns) else None,
+            copy_where=self._where,
         )
         planned = client.services.planner.plan_node(client.context, insert, [column.type for column in columns])
         planned.check_privileges()

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TYPE_CHECKING
 
-from frontend.errors import SqlError
+from frontend.errors import Interrupted, SqlError
 from frontend.session.commands import routines
 from frontend.session.state import as_of
 from frontend.session.state.block_state import OPEN
@@ -25,7 +25,7 @@ from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
     from frontend.offload.tasks import Signal
-    from frontend.services.plans.plan_cache import Arguments
+    from frontend.services.plans.plan_cache import Arguments, PlannedStatement
     from frontend.session.state.client import Client
 
 
@@ -101,6 +101,38 @@ def _check_locking(node: ast.DeclareCursor, query: ast.Statement) -> None:
     ):
         if is_given:
             raise SqlError(sqlstate, message, detail=f"{kind} cursors must be READ ONLY.")
+
+
+def start_bound(client: Client, portal: Portal, row_count: int) -> Generator[Signal, None, None]:
+    """Start the plan of a portal that Bind has created, for a first request of `row_count` rows (0 for all)."""
+
+    def attempt() -> Generator[Signal, None, None]:
+        client.block.current()  # The plan must be for the snapshot's schema.
+        portal.planned = plan_of(client, portal)
+        yield from client.portals.start(portal)
+
+    try:
+        yield from client.runner.execute(attempt)
+    except (Exception, Interrupted):
+        portal.failed = True  # After ROLLBACK TO, the plan would continue without its first writes.
+        portal.close()
+        raise
+    if 0 < row_count < count_of(portal.rows) and portal.planned and portal.planned.has_early_effects:
+        warn_of_early_effects(client.context, f'portal "{portal.name}"')
+
+
+def plan_of(client: Client, portal: Portal) -> PlannedStatement:
+    """Return the plan made at Bind, or a new one if the schema, the privileges or the role have changed since.
+
+    Bind takes no snapshot, and COMMIT detects only the schema changes that come after the snapshot.
+    """
+    assert portal.planned is not None
+    if portal.prepared is not None and client.context.basis != portal.basis:
+        planned = client.statements.plan(portal.prepared) or portal.planned
+        if planned.parameters != portal.planned.parameters:  # They include the literals of a long VALUES list.
+            raise SqlError("42804", "the types of the values of a portal have changed since Bind")
+        return planned
+    return portal.planned
 
 
 def fetch(client: Client, node: ast.Fetch) -> Generator[Signal, None, tuple[Portal, Rows, int]]:

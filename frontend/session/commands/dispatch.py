@@ -444,10 +444,24 @@ def _declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> S
 
 
 def _fetch(client: Client, node: ast.Fetch, arguments: Arguments) -> Steps:
+    portal = cursors.find(client, node.cursor)
+    if (prepared := portal.prepared) is not None and not (portal.state or portal.exhausted or portal.failed):
+        if client.context.routines.depth:  # The client's statement would run with the routine's privileges.
+            raise unsupported("fetching in a routine from a portal that the client has not executed")
+        if portal.planned is not None and portal.planned.returns_rows:
+            yield from cursors.start_bound(client, portal, node.count or 0)
+        elif prepared.node is not None and portal.columns:
+            portal.failed = True  # until the statement has succeeded, because it could be a FETCH that leads back here
+            result = yield from run(
+                client, prepared.node, prepared.sql, Arguments(portal.parameters, prepared.parameters)
+            )
+            portal.take_result(result.rows, result.tag)
+        else:
+            raise unsupported("fetching from a portal whose statement returns no rows")
     portal, rows, count = yield from cursors.fetch(client, node)
     if node.move:
         return CommandResult(f"MOVE {count}")
-    return CommandResult(f"FETCH {count}", portal.columns, rows, portal.formats)
+    return CommandResult(f"FETCH {count}", portal.columns, rows, () if prepared else portal.formats)
 
 
 def _close(client: Client, node: ast.CloseCursor, arguments: Arguments) -> CommandResult:

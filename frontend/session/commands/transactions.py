@@ -110,10 +110,11 @@ def run(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     kind = node.kind
     if kind in ("begin", "start"):
         return (yield from _begin(client, node))
-    if kind in ("commit", "rollback"):
+    if kind in ("commit", "rollback", "prepare transaction"):
         return (yield from _end(client, node))
-    if kind in ("prepare transaction", "commit prepared", "rollback prepared"):
-        raise unsupported(kind.upper())
+    if kind in ("commit prepared", "rollback prepared"):
+        require_outside_block(client, kind.upper())
+        raise SqlError("42704", f'prepared transaction with identifier "{node.name}" does not exist')
     _require_block(client, node)
     name = node.name or ""
     if kind == "savepoint":
@@ -151,7 +152,10 @@ def _end(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
         if node.chain:
             raise SqlError("25P01", f"{node.kind.upper()} AND CHAIN can only be used in transaction blocks")
         client.context.send(SqlError("25P01", "there is no transaction in progress", severity="WARNING"))
-    commits = node.kind == "commit" and block.state is not FAILED
+    if node.kind == "prepare transaction" and block.has_several and block.state is not FAILED:
+        block.move("commit")  # Like a failed COMMIT, the refusal ends the transaction.
+        raise unsupported("PREPARE TRANSACTION")
+    commits = node.kind != "rollback" and block.state is not FAILED
     if commits:
         block.move("commit")
         yield from client.portals.complete_holdable()
@@ -161,7 +165,7 @@ def _end(client: Client, node: ast.Transaction) -> Generator[Signal, None, str]:
     block.move("explicit end")
     if node.chain:
         block.begin(modes)
-    return "COMMIT" if commits else "ROLLBACK"
+    return "COMMIT" if commits and node.kind == "commit" else "ROLLBACK"
 
 
 def _require_block(client: Client, node: ast.Transaction) -> None:

@@ -8,16 +8,15 @@ from functools import partial
 from frontend.errors import Interrupted, SqlError
 from frontend.offload.interruptible import Work
 from frontend.offload.tasks import Signal
-from frontend.services.plans.plan_cache import Arguments, PlannedStatement
-from frontend.session.commands import copy, dispatch
+from frontend.services.plans.plan_cache import Arguments
+from frontend.session.commands import copy, cursors, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol import simple_query
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.client import Client
-from frontend.session.state.portals import BATCH_ROWS, Portal, warn_of_early_effects
+from frontend.session.state.portals import BATCH_ROWS, Portal
 from frontend.session.state.prepared import LONG, PreparedStatement, in_failed_transaction
 from frontend.session.state.replies import command_complete
-from frontend.sql.executor.spilling import SpilledRows, count_of
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import is_transaction_exit
 from frontend.wire.codec import messages
@@ -56,20 +55,14 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
         if not row_count_max:
             yield from _complete(client, partial(_run_whole, client, portal))
             return
-        try:
-            yield from client.runner.execute(partial(_start, client, portal))
-        except (Exception, Interrupted):
-            portal.failed = True  # After ROLLBACK TO, the plan would continue without its first writes.
-            portal.close()
-            raise
-        if count_of(portal.rows) > row_count_max and planned.has_early_effects:
-            warn_of_early_effects(client.context, f'portal "{portal.name}"')
+        yield from cursors.start_bound(client, portal, row_count_max)
     count = 0
     while not portal.finished:
         wanted = min(row_count_max - count, BATCH_ROWS) if row_count_max else BATCH_ROWS
         if portal.has_rows or not portal.exhausted:
             rows = yield from portal.take_ready(wanted)
             count += len(rows)
+            portal.place += len(rows)
             if rows and (planned is None or planned.returns_rows):
                 owner = planned if planned is not None else (client.context.catalog.version, *portal.columns)
                 yield from replies.send_rows(replies.encoder(portal.columns, portal.formats, owner), rows)
@@ -78,7 +71,6 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
             return
         if portal.exhausted and not portal.has_rows:
             portal.finished = True
-    portal.place += count
     if planned is None:
         tag = messages.command_complete(_counted(portal.tag, count))
     elif planned.returns_rows or portal.state is None:
@@ -88,33 +80,13 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
     _send_or_hold(client, tag)
 
 
-def _start(client: Client, portal: Portal) -> Generator[Signal, None, None]:
-    client.block.current()  # The plan must be for the snapshot's schema.
-    portal.planned = _plan_of(client, portal)
-    yield from client.portals.start(portal)
-
-
-def _plan_of(client: Client, portal: Portal) -> PlannedStatement:
-    """Return the plan made at Bind, or a new one if the schema, the privileges or the role have changed since.
-
-    Bind takes no snapshot, and COMMIT detects only the schema changes that come after the snapshot.
-    """
-    assert portal.planned is not None
-    if portal.prepared is not None and client.context.basis != portal.basis:
-        planned = client.statements.plan(portal.prepared) or portal.planned
-        if planned.parameters != portal.planned.parameters:  # They include the literals of a long VALUES list.
-            raise SqlError("42804", "the types of the values of a portal have changed since Bind")
-        return planned
-    return portal.planned
-
-
 def _run_whole(client: Client, portal: Portal) -> Generator[Signal, None, bytes]:
     """Run a portal to completion in a single Execute. The work may be offloaded to a forked worker."""
     portal.exhausted = portal.finished = True
     is_large = portal.prepared is not None and portal.prepared.node is LONG
 
     def attempt() -> Work:
-        return stream(client, _plan_of(client, portal), portal.parameters, portal.formats, describes=False)
+        return stream(client, cursors.plan_of(client, portal), portal.parameters, portal.formats, describes=False)
 
     try:
         reply: bytes = yield from client.runner.execute(attempt, "worker" if is_large else "anywhere")
@@ -141,9 +113,7 @@ def _run_command(
     finally:
         client.block.statement.is_alone = False
     if result.columns is not None:
-        portal.rows = result.rows if isinstance(result.rows, SpilledRows) else list(result.rows)
-        portal.exhausted = True
-        portal.tag = result.tag
+        portal.take_result(result.rows, result.tag)
         return True
     portal.finished = True
     _send_or_hold(client, messages.command_complete(result.tag))

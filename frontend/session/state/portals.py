@@ -115,6 +115,11 @@ class Portal:
         """Return whether the portal has buffered rows that have not been returned yet."""
         return count_of(self.rows) > 0
 
+    def take_result(self, rows: Iterable[Sequence[Any]], tag: str) -> None:
+        """Store the result of the portal's utility statement."""
+        self.rows = rows if isinstance(rows, SpilledRows) else list(rows)
+        self.tag, self.exhausted, self.failed = tag, True, False
+
     def take(self, count: int) -> Generator[Signal, None, Rows]:
         """Return the next `count` rows (0 for all), or fewer at the end. Yield between batches."""
         while not self.exhausted and (count == 0 or count_of(self.rows) < count):

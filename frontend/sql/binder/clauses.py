@@ -19,6 +19,7 @@ _DESCRIBED: dict[str, str] = {
     "JOIN/USING": "JOIN conditions",
     "function in FROM": "functions in FROM",
     "CHECK": "check constraints",
+    "COPY WHERE": "COPY FROM WHERE conditions",
     "DEFAULT": "DEFAULT expressions",
     "index expression": "index expressions",
     "index predicate": "index predicates",
@@ -32,6 +33,7 @@ _DESCRIBED: dict[str, str] = {
 }
 _ALL_REFUSED = frozenset(
     {"WHERE", "FILTER", "LIMIT", "OFFSET", "RETURNING", "VALUES", "UPDATE", "INSERT", "JOIN/ON", "JOIN/USING"}
+    | {"COPY WHERE"}
     | {"CHECK", "DEFAULT", "index expression", "index predicate", "GENERATED AS", "USING", "EXECUTE", "POLICY"}
     | {"MERGE WHEN", "CALL", "trigger WHEN"}
 )
@@ -42,6 +44,7 @@ _NO_WINDOWS = _ALL_REFUSED | {"GROUP BY", "HAVING", "function in FROM"}
 _NO_SETS = (_ALL_REFUSED - {"INSERT"}) | {"HAVING"}
 _SUBQUERIES_REFUSED: dict[str, str] = {
     "CHECK": "check constraint",
+    "COPY WHERE": "COPY FROM WHERE condition",
     "DEFAULT": "DEFAULT expression",
     "index expression": "index expression",
     "index predicate": "index predicate",

@@ -51,6 +51,7 @@ from frontend.sql.binder.write_targets import (
     partition_column,
 )
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast.base import nodes
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.required_privileges import RequiredPrivileges
@@ -212,6 +213,26 @@ class InsertBinding:
             computed.append(None if column.generated else value)
         return source, tuple(computed)
 
+    def _filtered(
+        self, values: tuple[logical.Expression | None, ...], where: ast.Expression
+    ) -> tuple[logical.Plan, tuple[logical.Expression | None, ...]]:
+        """Apply the condition of COPY FROM to the result of `row_values`. It sees defaults, and needs no privileges."""
+        query, table = self.query, self.table
+        for each in nodes(where):
+            if isinstance(each, ast.Parameter):  # The parameters of this statement are the fields.
+                raise SqlError("42P02", f"there is no parameter ${each.number}", position=each.position)
+        columns = [value and query.new_column("", value) for value in values]
+        ids = {number: column.id if column else self.binding.new_id() for number, column in enumerate(columns, 1)}
+        query.namespace = [row_namespace(query, table.name, table.columns, ids, self.schema, table)]
+        condition = bind_clause(query, where, "COPY WHERE", "WHERE")
+        for column in table.columns:
+            if column.generated and ids[column.number] in references(condition):
+                message = "generated columns are not supported in COPY FROM WHERE conditions"
+                raise SqlError("42P10", message, detail=f'Column "{column.name}" is a generated column.')
+        row = logical.Values(columns=(*filter(None, columns),), rows=((*filter(None, values),),))
+        source = logical.Filter(columns=row.columns, input=row, condition=condition)
+        return source, tuple([column and reference(column) for column in columns])
+
     def plan(self) -> logical.Plan:
         """Bind the statement and build the Insert node."""
         binding, query, node = self.binding, self.query, self.node
@@ -219,6 +240,8 @@ class InsertBinding:
         query.single_row_insert = select is not None and len(select.values or ()) == 1 and not select.repeated
         source, values = self.row_values()
         source = add_sets(source, query.set_returning)
+        if node.copy_where is not None:
+            source, values = self._filtered(values, node.copy_where)
         row_ids = self.row_ids
         updates = node.on_conflict is not None and node.on_conflict.assignments
         target = bind_target(binding, self.table, row_ids, ("INSERT", "UPDATE") if updates else ("INSERT",))

@@ -188,6 +188,13 @@ def pair(oracle: Oracle, boreal: Server) -> Iterator[Pair]:
 # ── Simple query scenarios: each string is one Query message ─────────────────────────────────────────────────────────
 
 SIMPLE: dict[str, list[str]] = {
+    "invalid_copy_conditions": [
+        "alter table t add g int generated always as (a) stored",
+        *[
+            f"copy t from stdin where {condition}"
+            for condition in ("a", "x", "a = $1", "g = 1", "(select true)", "max(a) = 1", "generate_series(1, 2) = 1")
+        ],
+    ],
     "several_statements": ["select 1; select a from t where a = 2; select 'x'"],
     "several_statements_no_rows": ["select a from t where a = 99; ; select 1"],
     "implicit_transaction_undone_by_error": [
@@ -858,6 +865,12 @@ BEGIN, COMMIT, ROLLBACK = query("begin"), query("commit"), query("rollback")
 ALL_E = query("select * from e order by a")
 
 EXTENDED: dict[str, list[bytes]] = {
+    "fetch_from_bound_portals": [
+        query("begin") + parse(sql) + bind(portal="p", results=[1]) + SYNC + query(first) + execute(1, "p") + SYNC
+        + query("fetch absolute 5 from p" if "series" in sql else "fetch all p") + query("table e; rollback")
+        for sql in ("select generate_series(0, 9)", "insert into e select a from t returning a", "show timezone")
+        for first in ("move forward 2 p", "fetch 1 p")
+    ],
     "after_several_statements_that_failed": [query("select 1; select 1/0"), run("lock t"), SYNC, run("vacuum t"), SYNC],
     "plain": [run(SELECT_T), SYNC],
     "describe_statement": [parse("select a, b, c from t where a = $1 and b = $2", "s"), describe("S", "s"), SYNC],

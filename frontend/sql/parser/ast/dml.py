@@ -55,7 +55,7 @@ class OnConflict(Node):
 
 
 class Insert(Statement):
-    """An INSERT statement. `query` is None for DEFAULT VALUES."""
+    """An INSERT statement. `query` is None for DEFAULT VALUES. `copy_where` is the condition of COPY FROM."""
 
     relation: RelationName
     alias: Alias | None = None
@@ -65,6 +65,7 @@ class Insert(Statement):
     on_conflict: OnConflict | None = None
     returning: list[Target] = []
     with_: With | None = None
+    copy_where: Expression | None = None
 
 
 class Update(Statement):
