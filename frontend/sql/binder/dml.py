@@ -216,14 +216,14 @@ class InsertBinding:
     def _filtered(
         self, values: tuple[logical.Expression | None, ...], where: ast.Expression
     ) -> tuple[logical.Plan, tuple[logical.Expression | None, ...]]:
-        """Apply the condition of COPY FROM to the result of `row_values`. It sees defaults, and needs no privileges."""
+        """Apply the condition of COPY FROM to the result of `row_values`, so that it sees the defaults."""
         query, table = self.query, self.table
         for each in nodes(where):
             if isinstance(each, ast.Parameter):  # The parameters of this statement are the fields.
                 raise SqlError("42P02", f"there is no parameter ${each.number}", position=each.position)
         columns = [value and query.new_column("", value) for value in values]
         ids = {number: column.id if column else self.binding.new_id() for number, column in enumerate(columns, 1)}
-        query.namespace = [row_namespace(query, table.name, table.columns, ids, self.schema, table)]
+        query.namespace = [row_namespace(query, table.name, table.columns, ids, self.schema, table, self.privileges)]
         condition = bind_clause(query, where, "COPY WHERE", "WHERE")
         for column in table.columns:
             if column.generated and ids[column.number] in references(condition):

@@ -1,4 +1,4 @@
--- COPY FROM … WHERE sees defaults, precedes triggers and constraints, and needs no SELECT privilege.
+-- COPY FROM … WHERE sees defaults, precedes triggers and constraints, and needs the SELECT privilege.
 CREATE DOMAIN small AS int CHECK (VALUE < 100);
 CREATE TABLE t (id serial, gone int, a int CHECK (a > 0), b varchar(3) DEFAULT 'def', c small, g int GENERATED ALWAYS AS (a * 2) STORED);
 ALTER TABLE t DROP gone;
@@ -13,7 +13,7 @@ COPY t (a, b) FROM STDIN (FORMAT csv, DEFAULT 'D') WHERE id % 2 = 0 OR b = 'def'
 5,y
 6,D
 \.
-COPY t (a) FROM STDIN WHERE false;
+COPY t (a) FROM STDIN WHERE a IS NULL;
 7
 \.
 SELECT *, currval('t_id_seq') FROM t ORDER BY id;
