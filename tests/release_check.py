@@ -49,6 +49,7 @@ ON_EACH_NODE = " ".join(
         "advisory_locks",
         "notifications",
         "drivers",
+        "large_objects",
         "replication_streams",
     )
 )

@@ -11,7 +11,7 @@ privileges that a role inherits from other roles.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Literal, NamedTuple, TypeVar
 
 import msgspec
@@ -22,7 +22,7 @@ from storage.catalog.objects import TRAITS, AclEntry, CatalogObject, Table, View
 PUBLIC = 0
 """The grantee OID of the PUBLIC pseudo-role, which includes every role."""
 
-AclKind = Literal["table", "column", "sequence", "schema", "database", "function", "type"]
+AclKind = Literal["table", "column", "sequence", "schema", "database", "function", "type", "large object"]
 """Object kinds that have distinct sets of privileges. Views count as tables."""
 
 ALL_PRIVILEGES: dict[AclKind, str] = {
@@ -33,6 +33,7 @@ ALL_PRIVILEGES: dict[AclKind, str] = {
     "database": "CTc",
     "function": "X",
     "type": "U",
+    "large object": "rw",
 }
 """All privilege codes of each object kind, in the order in which aclitem prints them."""
 
@@ -200,15 +201,16 @@ def merged(one: Acl, other: Acl) -> Acl:
     return one
 
 
+def with_owner(acl: Acl | None, old: int, new: int) -> Acl | None:
+    """Return an ACL in which the new owner has replaced the old one as grantee and grantor."""
+    return acl and merged(
+        (), tuple([(new if to == old else to, new if by == old else by, text) for to, by, text in acl])
+    )
+
+
 def owned_by(item: Owned, owner: int) -> Owned:
     """Return a copy of `item` with a new owner, who also replaces the old owner in its ACL and those of its columns."""
-
-    def changed(old: Acl | None) -> Acl | None:
-        entries = [
-            (owner if to == item.owner else to, owner if by == item.owner else by, text) for to, by, text in old or ()
-        ]
-        return old and merged((), tuple(entries))
-
+    changed = partial(with_owner, old=item.owner, new=owner)
     changes: dict[str, object] = {"owner": owner, "acl": changed(item.acl)}
     if isinstance(item, Table | View):
         changes["columns"] = tuple([msgspec.structs.replace(each, acl=changed(each.acl)) for each in item.columns])

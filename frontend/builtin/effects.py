@@ -25,6 +25,7 @@ WITH_EFFECTS = frozenset({
     "pg_logical_slot_get_binary_changes", "pg_logical_slot_get_changes", "pg_replication_slot_advance",
     "sys.create_webhook", "sys.drop_webhook", "sys.resend_webhook_failures", "sys.resume_webhook",
     "sys.terminate_session",
+    "lo_creat", "lo_create", "lo_from_bytea", "lo_put", "lo_truncate", "lo_truncate64", "lo_unlink", "lowrite",
     # These occupy the slot, which keeps its consumer out.
     "pg_logical_slot_peek_binary_changes", "pg_logical_slot_peek_changes",
     # These abort a transaction that has not committed yet.
@@ -41,6 +42,7 @@ WITHOUT_EFFECTS = frozenset({
     "current_query", "currval", "inet_client_addr", "inet_client_port", "lastval", "pg_advisory_unlock",
     "pg_advisory_unlock_all", "pg_advisory_unlock_shared", "pg_listening_channels", "pg_trgm.set_limit", "set_config",
     "sys.current_session_id", "system_user", "inet_server_addr", "inet_server_port",
+    "lo_close", "lo_get", "lo_lseek", "lo_lseek64", "lo_open", "lo_tell", "lo_tell64", "loread",
     # The query that these run is checked when it is planned.
     "ts_rewrite", "ts_stat",
     # These bind a parameter's default in order to print it, and do not evaluate it.

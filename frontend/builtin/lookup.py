@@ -221,10 +221,14 @@ CHECK_DOMAINS = frozenset({
 
 _CALLS_INDIRECTLY = re.compile("pg_input_|populate_record|_to_record|#=|ts_stat|ts_rewrite|crosstab|connectby")
 """Matches the built-in functions and operators that can check any domain, or run a query."""
+_USES_LARGE_OBJECTS = re.compile(r"\blo(_\w+|read|write)\(")
+"""Matches calls of the functions for large objects, which run like routines."""
 
 
 def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
     """Return False if a stored definition certainly calls no user-defined routine. This does not parse the text."""
+    if stored is not None and _USES_LARGE_OBJECTS.search(stored):
+        return True
     if stored is None or not catalog.has_members(Routine):
         return False
 

@@ -43,7 +43,7 @@ _NEGLIGIBLE = """
     cardinality generate_subscripts trim_array unnest(anyarray) num_nonnulls num_nulls pg_typeof
     ascii bit_length byteacat get_byte left length(bytea) octet_length repeat right starts_with substr textcat
     substring(text,int4) substring(text,int4,int4) substring(bytea,int4) substring(bytea,int4,int4)
-    json_typeof jsonb_typeof ts_stat ts_rewrite(tsquery,text)
+    json_typeof jsonb_typeof ts_stat ts_rewrite(tsquery,text) lo_from_bytea lo_put lowrite
     tablefunc.connectby tablefunc.crosstab tablefunc.crosstab2 tablefunc.crosstab3 tablefunc.crosstab4
 """
 """At most copies its arguments, not their elements, and checks the size of a result that can be larger than they."""

@@ -71,6 +71,9 @@ class Routines(Protocol):
         If `types` is empty, any columns are accepted, and each row is a `Record` that carries their types.
         """
 
+    def use_large_objects(self, function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
+        """Return `function(session, *arguments)`, for `frontend.sql.functions.system.large_objects`."""
+
     def accumulator(self, site: CallSite) -> Accumulator:
         """Return the initial state of a user-defined aggregate."""
 

@@ -597,6 +597,9 @@ class SystemInformation(Protocol):
         Everything that the session has seen precedes this LSN.
         """
 
+    def reader(self) -> Any:
+        """Return a `frontend.transaction.visibility.Reader` of what the session's transaction sees now."""
+
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Generator[float, None, int]:
         """Write a logical decoding message (pg_logical_emit_message), yielding seconds to wait.
 

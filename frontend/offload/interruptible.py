@@ -52,7 +52,7 @@ PREEMPTIBLE = frozenset(
         "frontend.services.plans.plan_variants", "frontend.session.commands.bulk_values",
         "frontend.session.commands.concurrent_index", "frontend.session.commands.copy",
         "frontend.session.commands.cursors", "frontend.session.commands.ddl", "frontend.session.commands.dispatch",
-        "frontend.session.commands.explain",
+        "frontend.session.commands.explain", "frontend.session.protocol.function_call",
         "frontend.session.commands.large_statements", "frontend.session.commands.results",
         "frontend.session.commands.transactions", "frontend.session.protocol.extended_query",
         "frontend.session.protocol.fast_path", "frontend.session.protocol.handlers", "frontend.session.protocol.replay",

@@ -543,6 +543,7 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition("restrict_nonsystem_relation_kind", "", _relation_kinds, (
         "With view, access to user-defined views fails, as pg_dump requires. There are no foreign tables."
     )),
+    Definition("lo_compat_privileges", "off", _boolean, "When on, privileges on large objects are not checked."),
     Definition("row_security", "on", _boolean, "When off, a statement that row security policies would affect fails."),
     Definition("search_path", '"$user", public', _identifiers, "Schemas searched for unqualified names."),
     Definition(
@@ -732,7 +733,6 @@ _REASONS = {
     ("parallel_",): "No statement runs in parallel.",
     ("logical_decoding_",): "Only committed transactions are decoded.",
     ("dynamic_library_",): "No library is loaded.",
-    ("lo_",): "There are no large objects.",
     ("xml",): "There is no xml type.",
     ("update_process_title",): "Sessions have no processes of their own.",
 }

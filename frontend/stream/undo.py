@@ -153,7 +153,10 @@ def _restore_statement(view: StorageView, first: Event, rest: Iterable[Event | N
     remaining = {keys.prefix(table.storage, 0): table for table in after.all_of(Table)}
     for event in chain([first], rest):
         yield None
-        for key, _, kind in event.writes if event is not None else ():
+        if event is None:
+            continue
+        _require_no_large_objects(event, context)
+        for key, _, kind in event.writes:
             if (table := remaining.get(key[: keys.PREFIX_LENGTH])) is not None:
                 written.add(table.name)
                 if kind == WriteKind.MOVED:  # Builds before 0.2.0 recorded a rewrite of changed rows like TRUNCATE.
@@ -216,6 +219,7 @@ def _read_changes(
             catalog = view.history.catalogs_at(event.commit_ts).of(context.catalog.database_oid)
             objects = catalog.objects.values() if catalog is not None else ()
             then = {keys.prefix(item.storage, 0): item for item in objects if isinstance(item, Table)}
+        _require_no_large_objects(event, context)
         writes = [write for write in event.writes if write[0][: keys.PREFIX_LENGTH] in then]
         for place, (key, value, _) in enumerate(writes):
             yield None
@@ -240,6 +244,13 @@ def _read_changes(
                 )
             tables[prefix].add(key, before, after)
     return list(tables.values())
+
+
+def _require_no_large_objects(event: Event, context: Context) -> None:
+    prefix = keys.large_objects_prefix(context.catalog.database_oid)
+    if any(key.startswith(prefix) for key, _, _ in event.writes):
+        hint = "Read the earlier data with AS OF, and write it back."
+        raise SqlError("0A000", f"cannot undo transaction {event.txid} because it changed large objects", hint=hint)
 
 
 def _require_retained(view: StorageView, event: Event) -> None:

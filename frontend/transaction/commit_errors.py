@@ -182,6 +182,8 @@ def _describe(lost: ConflictKey, key: bytes, context: Context) -> str:
     table, columns, values, catalog = lost
     if table is None:
         storage_id = int.from_bytes(key[:4], "big")
+        if storage_id >= keys.FIRST_LARGE_OBJECTS_STORAGE_ID:
+            return "a large object"
         return "the catalog" if storage_id < FIRST_USER_STORAGE_ID else f"storage {storage_id}"
     if len(key) <= keys.PREFIX_LENGTH:
         return f'table "{table.name}"'

@@ -93,7 +93,7 @@ _STATEMENT_REPLIES = b"123tTnDCIs"
 
 # Message type bytes, and PostgreSQL's maximum length for each type.
 _Q, _P, _B, _D, _E, _C, _H, _S, _X, _F, _d, _c, _f = b"QPBDECHSXFdcf"
-_READING = frozenset((_Q, _P, _D, _B, _E))
+_READING = frozenset((_Q, _P, _D, _B, _E, _F))
 _BYTES_MAX = {
     **dict.fromkeys((_Q, _P, _B, _F, _d), PROTOCOL_MESSAGE_BYTES_MAX),
     **dict.fromkeys((_D, _E, _C, _H, _S, _X, _c, _f), SMALL_MESSAGE_BYTES_MAX),
@@ -660,7 +660,7 @@ class PostgresConnection(asyncio.Protocol):
                     continue
                 try:
                     if self._barrier_error is not None:
-                        self._command = QUERY if kind == _Q else EXTENDED
+                        self._command = QUERY if kind in (_Q, _F) else EXTENDED
                         self._raise_barrier_error()
                     if kind == _Q:
                         self._command = QUERY
@@ -817,8 +817,8 @@ class PostgresConnection(asyncio.Protocol):
         elif kind in (_d, _c, _f):
             self._command = NO_COMMAND  # the protocol requires ignoring the remaining messages of a failed COPY
         elif kind == _F:
-            self._command = QUERY  # like a failed query, it is followed by ReadyForQuery
-            raise messages.function_call_refusal()
+            self._command = QUERY  # like a query, it is followed by ReadyForQuery
+            session.function_call(messages.parse_function_call(body))
         else:
             self.terminate(_invalid_kind(kind))
 
@@ -833,7 +833,7 @@ class PostgresConnection(asyncio.Protocol):
         session = cast(Session, self.session)
         try:
             if self._mode == TRANSLATING:
-                self._command = QUERY if kind == _Q else SYNC if kind == _S else EXTENDED
+                self._command = QUERY if kind in (_Q, _F) else SYNC if kind == _S else EXTENDED
                 self._raise_barrier_error()
                 if not handle_translated(session, self._recoder, self._rewrite, kind, body):
                     self._dispatch_rare(kind, body)

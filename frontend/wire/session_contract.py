@@ -48,6 +48,7 @@ from typing import TYPE_CHECKING, Literal, Protocol
 
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone, StrongReads
+from frontend.wire.codec.messages import FunctionCall
 
 if TYPE_CHECKING:
     from frontend.wire.auth.admission import IamSession
@@ -225,6 +226,9 @@ class Session(Protocol):
 
     def query(self, sql: str) -> None:
         """Run a simple query of any number of statements and send the replies, except ReadyForQuery."""
+
+    def function_call(self, call: FunctionCall) -> None:
+        """Call a function and send FunctionCallResponse."""
 
     def parse(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
         """Prepare a statement and send ParseComplete. "" is the unnamed statement; type OID 0 is unspecified."""

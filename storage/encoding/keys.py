@@ -51,6 +51,8 @@ from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_ARRAYS, RANGE_SUBTYPE
 
 PREFIX_LENGTH = 6
 
+FIRST_LARGE_OBJECTS_STORAGE_ID = 0x30000000
+"""A database's OID, which has 30 bits, is added to this. Permanent tables have lower storage ids."""
 FIRST_TEMPORARY_STORAGE_ID = 0x70000000
 """First storage id of temporary tables, whose rows stay in one node's memory and never reach the journal."""
 TEMPORARY_KEYS = FIRST_TEMPORARY_STORAGE_ID.to_bytes(4, "big")
@@ -70,6 +72,11 @@ KeyEncoder = Callable[[Sequence[Any]], bytes]
 def prefix(storage_id: int, index_id: int) -> bytes:
     """Return the six-byte prefix of all keys of an index. Index 0 holds the table's rows."""
     return _PREFIX.pack(storage_id, index_id)
+
+
+def large_objects_prefix(database: int) -> bytes:
+    """Return the key prefix of the rows that hold the large objects of the database with this OID."""
+    return prefix(FIRST_LARGE_OBJECTS_STORAGE_ID + database, 0)
 
 
 def successor(key: bytes) -> bytes:

@@ -26,6 +26,8 @@ JOBS_STORAGE_ID = 9
 """Concurrent index builds and constraint validations (`storage.mvcc.index_jobs`)."""
 RANGES_STORAGE_ID = 10
 """The range map (`storage.ranges.range_map`)."""
+LARGE_OBJECT_OIDS_PREFIX = keys.prefix(19, 0)
+"""How many OIDs each node has given to large objects (`frontend.sql.ddl.draft`)."""
 MESSAGES_PREFIX = MESSAGES_STORAGE_ID.to_bytes(4, "big")
 METADATA_KEY = keys.prefix(MESSAGES_STORAGE_ID, 0)
 NOTIFICATIONS_PREFIX = keys.prefix(NOTIFICATIONS_STORAGE_ID, 0)

@@ -146,8 +146,10 @@ class CatalogHistory:
         return change
 
     def has_prefix(self, prefix: bytes) -> bool:
-        """Check whether the newest catalogs have a table or index with this key prefix, or reserve it."""
+        """Check whether the newest catalogs have a table, index or database with this key prefix, or reserve it."""
         storage, index_id = struct.unpack(">IH", prefix)
+        if storage - keys.FIRST_LARGE_OBJECTS_STORAGE_ID in self.newest.by_database:
+            return True
         table = self.newest.table_stored_at(storage)
         if table is None or index_id == 0:
             return table is not None or storage in self.newest.first.database.reserved_storage
@@ -186,6 +188,8 @@ class CatalogHistory:
                 if isinstance(table, Table):
                     for index_id in before.index_ids:
                         self._released[keys.prefix(table.storage, index_id)] = event.commit_ts
+            elif isinstance(before, Database) and after is None:
+                records.append(dropped_record(keys.large_objects_prefix(oid)[:4], event.commit_ts))
             elif oid == DATABASE_OID and isinstance(before, Database) and isinstance(after, Database):
                 for storage in sorted({*before.reserved_storage} - {*after.reserved_storage}):
                     self._filled[keys.prefix(storage, 0)] = event.commit_ts
@@ -222,8 +226,8 @@ class CatalogHistory:
 
 
 def owned_prefixes(catalogs: Catalogs) -> set[bytes]:
-    """Return the key prefixes of all tables and indexes."""
-    owned = set()
+    """Return the key prefixes of all tables, indexes and large objects."""
+    owned = set(map(keys.large_objects_prefix, catalogs.by_database))
     for table in catalogs.tables():
         indexes = [catalogs.find(oid) for oid in table.indexes]
         index_ids = [0, *[each for index in indexes if isinstance(index, Index) for each in index.index_ids]]

@@ -268,6 +268,12 @@ def prefixes_of(catalog: Catalog, table: Table) -> Iterator[bytes]:
 
 
 def database_bytes(catalog: Catalog, sizes: Sizes) -> int:
-    """Return the total size of a database's tables, materialized views and indexes."""
-    tables = catalog.all_of(Table)
-    return sum([sizes.get(prefix, 0) for table in tables for prefix in prefixes_of(catalog, table)])
+    """Return the total size of a database's tables, materialized views, indexes and large objects."""
+    return sum([sizes.get(prefix, 0) for prefix in database_prefixes(catalog)])
+
+
+def database_prefixes(catalog: Catalog) -> Iterator[bytes]:
+    """Yield the key prefixes of all data of a database."""
+    yield keys.large_objects_prefix(catalog.database_oid)
+    for table in catalog.all_of(Table):
+        yield from prefixes_of(catalog, table)

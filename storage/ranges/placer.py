@@ -350,6 +350,7 @@ def _relation_names(catalogs: Catalogs) -> dict[bytes, str]:
     """Return the qualified name of each table and index, by key prefix."""
     names = {}
     for catalog in catalogs.by_database.values():
+        names[keys.large_objects_prefix(catalog.database_oid)] = f"{catalog.database.name}.pg_catalog.pg_largeobject"
         for table in catalog.all_of(Table):
             if (schema := catalog.objects.get(table.schema)) is not None:
                 parts = {each: index.name for index in catalog.indexes_of(table) for each in index.index_ids}

@@ -13,12 +13,11 @@ from collections.abc import Generator, Iterator
 
 from storage import steps
 from storage.catalog.databases import Catalogs
-from storage.catalog.objects import Table
 from storage.encoding.bounds import Bounds
 from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.large_values import logical_bytes
 from storage.encoding.versions import ARCHIVE_PREFIX, VALUES_PREFIX, VERSION_LENGTH, stored_under
-from storage.mvcc.logical_sizes import bytes_of, prefixes_of
+from storage.mvcc.logical_sizes import bytes_of, database_prefixes
 from storage.mvcc.staged_writes import LAYERS_PREFIX
 from storage.mvcc.value_store import PLACE_LENGTH
 from storage.view import StorageView
@@ -40,9 +39,8 @@ def size_bytes(view: StorageView) -> int:
 
 
 def live_prefixes(catalogs: Catalogs) -> set[bytes]:
-    """Return the key prefixes of all tables and indexes that have not been dropped."""
-    tables = [(each, table) for each in catalogs.by_database.values() for table in each.all_of(Table)]
-    return {prefix for catalog, table in tables for prefix in prefixes_of(catalog, table)}
+    """Return the key prefixes of all tables, indexes and large objects that have not been dropped."""
+    return {prefix for catalog in catalogs.by_database.values() for prefix in database_prefixes(catalog)}
 
 
 def dividing_keys(view: StorageView, bounds: Bounds, part_bytes: int) -> list[bytes]:

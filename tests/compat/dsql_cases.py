@@ -131,6 +131,7 @@ REFUSED = [
     *_unsupported("function pg_advisory_xact_lock not supported", "SELECT pg_advisory_xact_lock(1)",
                   "CREATE VIEW x AS SELECT pg_catalog.pg_advisory_xact_lock(1)::text"),
     *_unsupported("function pg_try_advisory_lock not supported", "SELECT * FROM pg_try_advisory_lock(1)"),
+    *_unsupported("function lo_create not supported", "SELECT lo_create(0)"),
     *_unsupported("function pg_notify not supported", "SELECT pg_notify('c', '')"),
     Refused("CREATE TABLE x (id uuid DEFAULT uuidv7())", "42883", "function uuidv7 does not exist"),
     Refused("SELECT to_tsvector('english', 'a')", "42704", 'text search configuration "english" does not exist'),

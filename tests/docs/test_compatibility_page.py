@@ -109,7 +109,7 @@ REFUSED: dict[str, list[str]] = {
         "CREATE FUNCTION x() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM NEW.ctid; END'; CREATE TABLE x (a int);"
         "CREATE TRIGGER x AFTER INSERT ON x FOR EACH ROW EXECUTE FUNCTION x(); INSERT INTO x VALUES (1)"
     ],
-    "Large objects": ["SELECT lo_create(0)"],
+    "The server-side functions `lo_import` and `lo_export`": ["SELECT lo_import('x')", "SELECT lo_export(1, 'x')"],
     "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
     "Text search parsers and templates, and dictionaries that read files (Ispell, synonym, thesaurus)": [
         "CREATE TEXT SEARCH TEMPLATE x (LEXIZE = dsimple_lexize)",

@@ -48,6 +48,11 @@ WHERE attgenerated = 's' AND NOT attisdropped AND relkind = 'r' AND {USER_SCHEMA
 UNION ALL SELECT 'materialized view ' || oid::regclass FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY 1
 """
 """Lists the stored values of the source that Boreal computes again."""
+_LARGE_OBJECTS = "SELECT 'large objects: ' || count(*) FROM pg_largeobject_metadata HAVING count(*) > 0"
+_LARGE_OBJECT_ROLES = """
+SELECT lomowner::regrole::text FROM pg_largeobject_metadata
+UNION SELECT grantee::regrole::text FROM pg_largeobject_metadata, aclexplode(lomacl)
+"""
 _EXISTING = "These objects already exist in Boreal. Unless an earlier import has completed here, use an empty database."
 
 
@@ -89,9 +94,14 @@ _CATALOG_CHECKS = (
             WHERE relkind IN ('r', 'S') AND {USER_SCHEMAS} AND NOT pg_has_role(relowner, 'USAGE') ORDER BY 1""",
     ),
     (
-        Severity.UNSUPPORTED,
-        "Boreal has no large objects. Store their contents in bytea columns.",
-        "SELECT 'large objects: ' || count(*) FROM pg_largeobject_metadata HAVING count(*) > 0",
+        Severity.ERROR,
+        "The source's role can read the large objects of these roles only as their member.",
+        "SELECT DISTINCT lomowner::regrole::text FROM pg_largeobject_metadata WHERE NOT pg_has_role(lomowner, 'USAGE')",
+    ),
+    (
+        Severity.NOTE,
+        "Changes to large objects cannot be followed. The cut-over reads them all, and takes that much longer.",
+        _LARGE_OBJECTS,
     ),
     (
         Severity.UNSUPPORTED,
@@ -168,6 +178,7 @@ def check(source: Session, target: Session, definitions: list[Definition], table
         report.add(Severity.ERROR, "The source must be PostgreSQL 14 or later.", str(source.info.server_version))
     for severity, text, query in _CATALOG_CHECKS:
         report.add(severity, text, *column(source, query))
+    report.add(Severity.ERROR, _EXISTING, *column(target, _LARGE_OBJECTS))  # The import would remove them.
     locales = value(source, _LOCALE), value(target, _LOCALE)
     if len({locale.lower().replace("-", "_").replace("utf_8", "utf8") for locale in locales}) > 1:
         text = "The databases have different locales, so text may sort differently."
@@ -193,8 +204,9 @@ def check(source: Session, target: Session, definitions: list[Definition], table
 def _try_roles(source: Session, target: Session, definitions: list[Definition], report: Report) -> None:
     """Report the missing roles, and create them for the trial, so that they do not hide other findings."""
     existing = set(column(target, "SELECT quote_ident(rolname) FROM pg_roles"))
+    of_objects = column(source, _LARGE_OBJECT_ROLES)
     for role in column(source, _ROLES):
-        if role not in existing and any(f" {role}" in definition.sql for definition in definitions):
+        if role not in existing and (role in of_objects or any(f" {role}" in each.sql for each in definitions)):
             text = "These roles do not exist in Boreal. Create them, for example with `pg_dumpall --roles-only`."
             report.add(Severity.ERROR, text, role)
             target.execute(f"CREATE ROLE {role}")

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 import psycopg
 
-from deploy.tools.importer import progress, source
+from deploy.tools.importer import large_objects, progress, source
 from deploy.tools.importer.check import RECOMPUTED, Severity, check
 from deploy.tools.importer.follow import FOREVER, Follower, RefusedValue
 from deploy.tools.importer.pgoutput import Stream
@@ -413,7 +413,8 @@ class _Attempt:
         return final
 
     def _copy_unpublished(self, snapshot: Snapshot) -> None:
-        """Copy the tables again whose changes are not all published, if they differ from the snapshot."""
+        """Copy the large objects, and the tables whose changes are not all published, if they differ."""
+        large_objects.copy_differing(snapshot.session, self._target, self._store, self._options.batch_bytes)
         for table in self._plan.tables:
             if table.published is not Published.ALL and self._difference(snapshot, table):
                 self._say(f"Copying {table.name} again.")
@@ -457,6 +458,8 @@ class _Attempt:
                 if difference or (difference is None and is_final):
                     differences.add(f"{table.name} ({difference or 'truncated or rewritten on the source'})")
                 advance(table, None)
+        if is_final:
+            differences |= {f"large object {oid}" for oid, _ in large_objects.differing(snapshot.session, self._target)}
         if differences:
             hint = (
                 "A client may have written to Boreal before the cut-over, or to the source after it. Reconcile these "

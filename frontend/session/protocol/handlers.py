@@ -38,7 +38,7 @@ from frontend.services.usage import Account
 from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
 from frontend.session.commands.routines import SessionRoutines
-from frontend.session.protocol import extended_query, simple_query
+from frontend.session.protocol import extended_query, function_call, simple_query
 from frontend.session.protocol.fast_path import PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
@@ -543,6 +543,12 @@ class Session(Client):
         if reply:
             self.connection.send(reply)
         return True
+
+    def function_call(self, call: messages.FunctionCall) -> None:
+        """Handle a FunctionCall message."""
+        self.replies.release()
+        self.state_changed_us = postgres_now()
+        self.tasks.start(function_call.run(self, call))
 
     # ── prepared statements ────────────────────────────────────────────────────────────────────────────────────────
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.session.state.transaction_block import TransactionBlock
 
-_QUERY, _PARSE, _DESCRIBE, _BIND = b"QPDB"
+_QUERY, _PARSE, _DESCRIBE, _BIND, _FUNCTION_CALL = b"QPDBF"
 _WITHOUT_SNAPSHOT = (
     ast.Transaction,
     ast.SetTransaction,
@@ -82,6 +82,8 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
             if (lists := find_lists(sql)) is not None and client.services.planner.parse_lists(lists) is not None:
                 return True
             return any(isinstance(each.statement, PLANNABLE) for each in client.services.planner.parse(sql))
+        if kind == _FUNCTION_CALL:
+            return True
         if kind == _DESCRIBE:
             target, name = messages.parse_target(body, "DESCRIBE")
             return target == "S" and isinstance(client.statements.find(name).node, PLANNABLE)

@@ -139,6 +139,11 @@ class ReplayingSession(Session):
         self._log_request(sql if len(sql) <= TEXT_HERE_MAX else None, len(sql))
         super().query(sql)
 
+    def function_call(self, call: messages.FunctionCall) -> None:
+        """Handle a FunctionCall message, which cannot be replayed."""
+        self._log = []
+        super().function_call(call)
+
     def bind(
         self,
         portal: str,
@@ -252,6 +257,7 @@ class ReplayingSession(Session):
         return (
             block.state.in_block
             and bool(self._log)
+            and not self.portals.descriptors
             and self._replays_count < REPLAYS_MAX
             and self._log_changes == self._changes_count()
             and not (block.savepoints or block.participants.are_enlisted or block.statement.is_nested)

@@ -256,6 +256,10 @@ class ReplicationSession(Session):
         """Reject Parse with 08P01, as PostgreSQL does."""
         raise SqlError("08P01", "extended query protocol not supported in a replication connection")
 
+    def function_call(self, call: object) -> NoReturn:
+        """Reject FunctionCall with 08P01, as PostgreSQL does."""
+        raise SqlError("08P01", "fastpath function calls not supported in a replication connection")
+
     def bind(self, *arguments: object) -> NoReturn:
         """Reject Bind with 08P01, as PostgreSQL does."""
         raise SqlError("08P01", "extended query protocol not supported in a replication connection")

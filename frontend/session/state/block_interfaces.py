@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sized
-from typing import Protocol
+from typing import Any, Protocol
 
 from frontend.evaluation.context import Context
 from frontend.session.state.block_state import Event, State
@@ -31,6 +31,8 @@ class TransactionContext(Context, Protocol):
 
 class OpenPortals(Protocol):
     """The session's portals and cursors."""
+
+    descriptors: dict[int, Any]
 
     @property
     def oldest_snapshot(self) -> int | None: ...

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from frontend.session.state.runner import Runner
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.executor.state import ExecutionState
+    from frontend.sql.functions.system.large_objects import Descriptor
     from frontend.sql.plan.logical import Column
     from frontend.transaction.visibility import Reader
 
@@ -254,11 +255,12 @@ class Portals:
 
     Attributes:
         by_name: Portals by name; "" is the unnamed portal.
+        descriptors: The open large objects by number, which have the lifetimes and snapshots of cursors.
         has_unfinished_hold: COMMIT may have to compute the remaining rows of a WITH HOLD cursor.
         of_others: Returns the `Portals` of the node's other sessions. Set when the session is constructed.
     """
 
-    __slots__ = ("_block", "_runner", "by_name", "has_unfinished_hold", "of_others")
+    __slots__ = ("_block", "_runner", "by_name", "descriptors", "has_unfinished_hold", "of_others")
 
     of_others: Callable[[], Iterable[Portals]]
 
@@ -266,6 +268,7 @@ class Portals:
         self._block = block
         self._runner = runner
         self.by_name: dict[str, Portal] = {}
+        self.descriptors: dict[int, Descriptor] = {}
         self.has_unfinished_hold = False
 
     def find(self, name: str) -> Portal:
@@ -322,15 +325,15 @@ class Portals:
 
     @property
     def oldest_snapshot(self) -> int | None:
-        """Return the oldest snapshot of any partially fetched portal, or None if there is none."""
-        return min(
-            (
-                (portal.state.cursor_view or portal.state.transaction).snapshot
-                for portal in self.by_name.values()
-                if portal.state is not None and portal.iterator is not None and not portal.exhausted
-            ),
-            default=None,
-        )
+        """Return the oldest snapshot of any partially fetched portal or open large object, or None."""
+        snapshots = [
+            (portal.state.cursor_view or portal.state.transaction).snapshot
+            for portal in self.by_name.values()
+            if portal.state is not None and portal.iterator is not None and not portal.exhausted
+        ]
+        if self.descriptors:
+            snapshots += [each.frozen.reader.snapshot for each in self.descriptors.values() if each.frozen]
+        return min(snapshots, default=None)
 
     def has_unstarted_plan(self) -> bool:
         """Check whether Bind has planned a statement that has not begun to run."""
@@ -380,9 +383,14 @@ class Portals:
         """Reassign portals after RELEASE, which has left `level` savepoints."""
         for portal in self.by_name.values():
             portal.level = min(portal.level, level)
+        for number, descriptor in self.descriptors.items():
+            if descriptor.level > level:
+                self.descriptors[number] = descriptor._replace(level=level)
 
     def rolled_back_to(self, level: int) -> None:
         """Close the portals opened since the savepoint with index `level` (0 is the first)."""
         for name, portal in list(self.by_name.items()):
             if portal.level > level:
                 self.close(name)
+        for number in [number for number, each in self.descriptors.items() if each.level > level]:
+            del self.descriptors[number]

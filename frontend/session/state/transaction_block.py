@@ -592,6 +592,7 @@ class TransactionBlock:
             self.modes.reset()
             self.constraints.reset()
             self.savepoints.stack.clear()
+            self.session.portals.descriptors.clear()
             self.is_used = self.is_historical = False
             self.exported = ()
         self.session.transaction_ended(committed)

@@ -242,6 +242,10 @@ class SessionInformation:
         """Return the LSN of the end of this node's journal."""
         return (yield from self._client.slots.end())
 
+    def reader(self) -> Transaction:
+        """Return the transaction from which system catalogs read stored rows."""
+        return self._client.block.transaction or self._client.block.reader()
+
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Steps[int]:
         """Write a logical decoding message (pg_logical_emit_message), and return the journal's end LSN.
 

@@ -327,6 +327,7 @@ class StatementBinding:
         self.functions.add(proc.oid)
         if proc.volatility == "v":
             self.volatile = True
+            self.calls_routines |= proc.source.startswith("be_lo")  # the functions for large objects
         if is_routine(proc.oid) or proc.source in _RUN_QUERIES:
             self.calls_routines = True
         elif proc.name in CHECK_DOMAINS:

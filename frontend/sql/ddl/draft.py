@@ -19,6 +19,8 @@ OF` need no special handling for DDL. The draft writes these keys, all under the
   other than `postgres`.
 - Index 6: (schema OID, kind, name, argument types) → OID. Like index 1, for routines and other `SchemaMember`s.
 
+Index 15 belongs to `frontend.sql.executor.large_objects`.
+
 An object that is only depended on (a schema, a referenced table) is locked FOR KEY SHARE. A concurrent DROP then
 conflicts in either commit order, while two transactions that depend on the object do not conflict. A new schema locks
 its database in the same way, except for `postgres`, which cannot be dropped. So does every object that begins to refer
@@ -66,6 +68,7 @@ from frontend.transaction.write_buffer import (
     ENTRY_DELETE,
     INSERT,
     KEY_UPDATE,
+    UNCHECKED,
     UNIQUE_DELETE,
     UNIQUE_PUT,
     UPDATE,
@@ -102,7 +105,8 @@ from storage.catalog.objects import (
     is_temporary,
 )
 from storage.encoding import keys
-from storage.store import NEWEST
+from storage.encoding.messages import LARGE_OBJECT_OIDS_PREFIX
+from storage.store import NEWEST, Store
 
 STRIDE = 16
 """Step between consecutive identifiers of a node. Up to this many nodes can run DDL without collisions."""
@@ -222,8 +226,10 @@ class Space(NamedTuple):
 
 
 OIDS = Space(_IDENTIFIER_PREFIX, range(FIRST_USER_OID, type_oids.USER_BIT), STRIDE)
-STORAGE_IDS = Space(_STORAGE_PREFIX, range(FIRST_USER_STORAGE_ID, keys.FIRST_TEMPORARY_STORAGE_ID), STRIDE)
+STORAGE_IDS = Space(_STORAGE_PREFIX, range(FIRST_USER_STORAGE_ID, keys.FIRST_LARGE_OBJECTS_STORAGE_ID), STRIDE)
 TYPE_NUMBERS = Space(_TYPE_PREFIX, range(1, type_oids.NUMBER_MAX + 1), 1)
+LARGE_OBJECT_OIDS = range(1 << 28, LAST_TEMPORARY_OID)
+"""Other objects seldom have these. The length is odd, so a node that steps by `STRIDE` reaches them all."""
 
 
 def share_of(role: int, *, is_superuser: bool) -> int:
@@ -270,6 +276,17 @@ class IdentifierAllocator:
                     return value
         hint = "Log in as another role. Each has a reserve, and so do superusers."
         raise SqlError("54000", "the identifiers that this role can give to new objects are used up", hint=hint)
+
+    def large_object_oid(self, transaction: Transaction, store: Store) -> int:
+        """Return the node's next OID for a large object. As in PostgreSQL, these wrap around, so it may be in use.
+
+        The count is stored without a conflict check, so that a restart does not reuse the OIDs of removed objects.
+        """
+        key = LARGE_OBJECT_OIDS_PREFIX + bytes([self._residue])
+        stored = int.from_bytes(store.get(key, NEWEST) or b"")
+        count = self._last[key] = max(self._last[key], stored) + 1
+        transaction.put(key, count.to_bytes(8), UNCHECKED)
+        return LARGE_OBJECT_OIDS[(count * STRIDE + self._residue) % len(LARGE_OBJECT_OIDS)]
 
     def temporary_oid(self, catalog: Catalog) -> int:
         """Return a temporary OID that is not in use in this session's catalog.

@@ -13,7 +13,10 @@ from frontend.access.privileges import not_owner, restricted
 from frontend.builtin.lookup import SearchPath
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import split_identifiers
+from frontend.sql.executor.large_objects import LargeObject, LargeObjectWriter
 from frontend.sql.system_catalog import registry
+from frontend.types import oids
+from frontend.types.registry import type_by_oid
 from storage.catalog.objects import (
     FIRST_TEMPORARY_OID,
     CatalogObject,
@@ -138,6 +141,16 @@ def temporary_schema(environment: DdlEnvironment) -> Schema:
         found = Schema(oid=draft.new_oid(FIRST_TEMPORARY_OID), name=name, database=draft.catalog.database_oid)
         draft.put(found)
     return found
+
+
+def large_objects(environment: DdlEnvironment) -> LargeObjectWriter:
+    """Return the writer for the large objects of the session's database."""
+    return LargeObjectWriter(environment.transaction, environment.draft.catalog.database_oid)
+
+
+def find_large_object(environment: DdlEnvironment, number: str) -> LargeObject:
+    """Return the large object whose OID a statement has written as `number`. Raise 42704 if there is none."""
+    return large_objects(environment).require(type_by_oid(oids.OID).input(number, -1, environment.context))
 
 
 def find_database(environment: DdlEnvironment, name: str) -> Database:

@@ -124,7 +124,7 @@ _SERIAL_TYPES = ("serial", "bigserial", "smallserial", "serial2", "serial4", "se
 _FUNCTIONS = (
     "pg_advisory_", "pg_try_advisory_", "pg_notify", "pg_listening_channels", "pg_notification_", "pg_cancel_backend",
     "pg_terminate_backend", "pg_export_snapshot", "pg_logical_", "pg_create_logical_", "pg_drop_replication_",
-    "pg_replication_slot_",
+    "pg_replication_slot_", "lo_creat", "lo_from_bytea", "lo_get", "lo_open", "lo_put", "lo_unlink",
 )  # fmt: skip
 _TEXT_SEARCH = ("to_tsvector", "to_tsquery", "plainto_tsquery", "phraseto_tsquery", "websearch_to_tsquery")
 _IDENTITY_TYPE = "datatype {} not supported, identity column type must be bigint"
@@ -316,7 +316,7 @@ SYNTAX_RULES = (
     Rule("`FOR SHARE` and `FOR NO KEY UPDATE`", "locking clauses other than FOR UPDATE/FOR KEY SHARE are not supported",
          ast.Locking, lambda node: node.strength not in ("update", "key share")),
     Rule("`TABLESAMPLE`", "TABLESAMPLE clause not supported", ast.TableSample),
-    Rule("Functions for advisory locks, notifications, signals, exported snapshots and logical decoding",
+    Rule("Functions for advisory locks, notifications, signals, exported snapshots, large objects and logical decoding",
          "function {} not supported", ast.FunctionCall,
          lambda node: _builtin_function(node).startswith(_FUNCTIONS) and node.names[-1]),
     _inferred("Functions from releases after PostgreSQL 16, such as `uuidv7`", "function {} does not exist",

@@ -233,24 +233,25 @@ def _pg_shdepend(context: Context) -> Iterator[Row]:
         if isinstance(item, Role | Index):
             continue
         kind, database = class_of(item), 0 if isinstance(item, Database) else context.catalog.database_oid
-        yield from _on_roles((database, kind, item.oid, 0), "o", {item.owner})
-        yield from _on_roles((database, kind, item.oid, 0), "a", _roles_in(item.acl) - {item.owner})
+        yield from on_roles((database, kind, item.oid, 0), "o", {item.owner})
+        yield from on_roles((database, kind, item.oid, 0), "a", _roles_in(item.acl) - {item.owner})
         for column in item.columns if isinstance(item, Table | View) else ():
             if not column.dropped:
-                yield from _on_roles(
+                yield from on_roles(
                     (database, kind, item.oid, column.number), "a", _roles_in(column.acl) - {item.owner}
                 )
         for policy in item.policies if isinstance(item, Table) else ():
-            yield from _on_roles((database, POLICY_OID, policy.oid, 0), "r", set(policy.roles))
+            yield from on_roles((database, POLICY_OID, policy.oid, 0), "r", set(policy.roles))
     for default in context.catalog.database.default_acls:
         address = context.catalog.database_oid, _DEFAULT_ACL_OID, default_acl_oid(default), 0
-        yield from _on_roles(address, "o", {default.role})
-        yield from _on_roles(address, "a", _roles_in(default.acl) - {default.role})
+        yield from on_roles(address, "o", {default.role})
+        yield from on_roles(address, "a", _roles_in(default.acl) - {default.role})
 
 
 def _roles_in(acl: Acl | None) -> set[int]:
     return {role for grantee, grantor, _ in acl or () for role in (grantee, grantor)}
 
 
-def _on_roles(address: Row, kind: str, roles: set[int]) -> list[Row]:
+def on_roles(address: Row, kind: str, roles: set[int]) -> list[Row]:
+    """Return the rows of pg_shdepend for one object and kind of dependency."""
     return [(*address, AUTHID_OID, role, kind) for role in sorted(roles - {PUBLIC, BOOTSTRAP_ROLE_OID})]

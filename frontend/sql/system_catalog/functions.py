@@ -19,8 +19,10 @@ from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import DatabaseActivity, TableActivity
+from frontend.sql.executor.large_objects import LARGE_OBJECT_CLASS_OID
 from frontend.sql.system_catalog import object_ddl, object_names, partitions, registry
 from frontend.sql.system_catalog.information_schema import type_columns
+from frontend.sql.system_catalog.large_objects import large_objects
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.publications import describe_entry
@@ -488,7 +490,7 @@ def _role_oid(context: Context, name: str) -> int:
 def acldefault(context: Context, kind: str, owner: int) -> list[str]:
     role = context.catalog.objects.get(owner)
     name = quote_identifier(role.name) if isinstance(role, Role) else str(owner)
-    letters = {"r": "arwdDxt", "s": "rwU", "n": "UC", "d": "CTc", "f": "X", "T": "U", "l": "U"}.get(kind)
+    letters = {"r": "arwdDxt", "s": "rwU", "n": "UC", "d": "CTc", "f": "X", "T": "U", "l": "U", "L": "rw"}.get(kind)
     if letters is None:
         return []
     public = {"d": "=Tc/", "f": "=X/", "T": "=U/", "l": "=U/"}.get(kind)
@@ -512,6 +514,8 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
         assert casts is not None
         types = [object_ddl.type_text(context, each) for row in casts.lookup(0, oid, context) for each in row[1:3]]
         return f"cast from {' to '.join(types)}" if types else None
+    if class_oid == LARGE_OBJECT_CLASS_OID:
+        return f"large object {oid}" if large_objects(context).find(oid) else None
     if class_oid in _NAMED:
         kind, to_text = _NAMED[class_oid]
         name = to_text(oid, context)

@@ -4,7 +4,7 @@
 
 Every system relation of PostgreSQL 16 exists here, with PostgreSQL's OID and full column list (`facts.py`). A function
 registered with `@rows_of` computes its rows. A relation without such a function is empty, because Boreal has none of
-the objects that it would list (foreign servers, large objects and so on).
+the objects that it would list (foreign servers, subscriptions and so on).
 
 Most rows depend only on the catalog, which is immutable, so they are computed once per catalog and cached until a
 different catalog is queried (`from_catalog=True`). Such relations also answer equality lookups (`lookup`) from an index
@@ -47,6 +47,7 @@ from storage.optimizations import ENABLED
 Row = tuple[Any, ...]
 RowsFunction = Callable[[Context], Iterable[Row]]
 BatchesFunction = Callable[[Context, VirtualScanRequest], Iterable[list[Row]]]
+StoredRows = Callable[[Context, dict[str, Any]], Iterable[Row]]
 Overlay = Callable[[Row, Context], Row]
 
 SYSTEM_SCHEMAS: dict[str, int] = {
@@ -113,6 +114,7 @@ class VirtualRelation(Struct, eq=False):
     _by_search_path: bool = False
     _rows_about: ObjectRowsFunction | None = None
     _overlay: Overlay | None = None
+    _stored: StoredRows | None = None
     _kept: dict[int, _RowCache] = {}
 
     def __repr__(self) -> str:
@@ -161,6 +163,8 @@ class VirtualRelation(Struct, eq=False):
         if not self._from_catalog:
             return function(context)
         rows, overlay = self._kept_rows(self._current(context), context), self._overlay
+        if self._stored is not None:
+            return chain(rows, self._stored(context, {}))
         return rows if overlay is None else [overlay(row, context) for row in rows]
 
     def _current(self, context: Context) -> _RowCache:
@@ -212,6 +216,9 @@ class VirtualRelation(Struct, eq=False):
         if not self.is_indexed or isinstance(value, list):
             return [row for row in self.rows(context) if row[position] == value]
         found = self._kept_lookup(position, value, context)
+        if self._stored is not None:
+            stored = self._stored(context, {self.columns[position][0]: value})
+            found = found + [row for row in stored if row[position] == value]
         if found and self._overlay is not None:
             overlay = self._overlay
             found = [overlay(row, context) for row in found]
@@ -300,6 +307,19 @@ def rows_of(
             relation._rows = function
             relation._from_catalog = from_catalog
             relation._overlay = overlay
+        return function
+
+    return register
+
+
+def stored_rows_of(name: str) -> Callable[[StoredRows], StoredRows]:
+    """Register a function that adds rows from outside the catalog to the cached ones of a relation in pg_catalog.
+
+    The function takes the wanted values of columns by name, and may ignore them.
+    """
+
+    def register(function: StoredRows) -> StoredRows:
+        _relations()["pg_catalog", name]._stored = function
         return function
 
     return register

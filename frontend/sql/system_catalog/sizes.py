@@ -9,6 +9,7 @@ from __future__ import annotations
 from frontend.access.privileges import Principal, is_secured
 from frontend.evaluation.context import Context
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Table
+from storage.encoding import keys
 from storage.mvcc import logical_sizes
 
 PAGE_BYTES = 8192
@@ -27,7 +28,7 @@ def table_sizes(context: Context, table: Table) -> dict[bytes, int]:
 
 
 def database_size(context: Context, oid: int) -> int:
-    """Return the total size of a database's tables and indexes, or 0 if it has been dropped.
+    """Return the total size of a database's tables, indexes and large objects, or 0 if it has been dropped.
 
     Rounding only the total would not do: a role could grow a table of its own until the total reaches the next page.
     """
@@ -39,7 +40,7 @@ def database_size(context: Context, oid: int) -> int:
     for table in catalog.all_of(Table):
         shown = int if _sees_exact_size(principal, table) else whole_pages
         total += sum([shown(sizes.get(prefix, 0)) for prefix in logical_sizes.prefixes_of(catalog, table)])
-    return total
+    return total + whole_pages(sizes.get(keys.large_objects_prefix(oid), 0))
 
 
 def _sees_exact_size(principal: Principal, table: Table) -> bool:

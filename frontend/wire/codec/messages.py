@@ -155,6 +155,27 @@ def parse_bind(body: bytes) -> Bind:
     return Bind(portal, statement, parameter_formats, parameters, result_formats)
 
 
+class FunctionCall(NamedTuple):
+    """A FunctionCall message. The arguments are raw bytes, with None for NULL."""
+
+    oid: int
+    formats: tuple[int, ...]
+    arguments: list[bytes | None]
+    result_format: int
+
+
+def parse_function_call(body: bytes) -> FunctionCall:
+    """Parse a FunctionCall message, whose arguments have the layout of Bind's parameters."""
+    try:
+        formats, position = _take_formats(body, 4)
+    except StructError as error:
+        _refuse(error)
+    bind = parse_bind(b"".join((bytes(4), body[position:-2], b"\0\1", body[-2:])))
+    if len(bind.result_formats) != 1:
+        raise protocol_violation("invalid message format")
+    return FunctionCall(int.from_bytes(body[:4]), formats, bind.parameters, bind.result_formats[0])
+
+
 def bind_head(body: bytes) -> bytes | None:
     """Return the prefix of a Bind body that is the same for every execution of a statement.
 
@@ -405,6 +426,7 @@ def _report(kind: bytes, error: SqlError, severity: str) -> bytes:
         ("c", error.column),
         ("d", error.datatype),
         ("n", error.constraint),
+        ("L", "0" if error.is_from_raise else None),  # Notice handlers may expect a line of the server's source.
         ("R", error.routine or _ROUTINES.get(error.sqlstate)),
     ]
     body = b"".join(code.encode() + _cstring(value) for code, value in fields if value is not None)
@@ -449,8 +471,3 @@ def copy_out_response(format_code: int, column_formats: Sequence[int]) -> bytes:
 def copy_data(data: bytes) -> bytes:
     """Build a CopyData message."""
     return message(b"d", data)
-
-
-def function_call_refusal() -> SqlError:
-    """Return the 0A000 error for FunctionCall, an interface that the PostgreSQL manual calls obsolete."""
-    return SqlError("0A000", "function call protocol is not supported", hint="Use SELECT with the function instead.")

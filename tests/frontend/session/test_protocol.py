@@ -84,6 +84,11 @@ def run(sql: str, *values: str | None, rows: int = 0) -> bytes:
     return parse(sql) + bind(*values) + describe() + execute(rows)
 
 
+def call(oid: int, *values: str | bytes | None, formats: Sequence[int] = (), result: int = 0) -> bytes:
+    """Build a FunctionCall message."""
+    return message(b"F", oid.to_bytes(4) + bind(*values, formats=formats)[7:-2] + result.to_bytes(2))
+
+
 def copy_data(data: str | bytes) -> bytes:
     """Build a CopyData message."""
     return message(b"d", data.encode() if isinstance(data, str) else data)
@@ -865,6 +870,15 @@ BEGIN, COMMIT, ROLLBACK = query("begin"), query("commit"), query("rollback")
 ALL_E = query("select * from e order by a")
 
 EXTENDED: dict[str, list[bytes]] = {
+    # The functions are int4div, generate_series, lo_create, lo_unlink and reverse.
+    "function_calls": [
+        call(154, "6", "2") + call(154, "6", None) + call(154, b"\0\0\0\6", "3", formats=[1, 0], result=1),
+        call(154, "x", "1") + call(154, "1") + call(154, "1", "1", formats=[0] * 3) + call(154, "1", "1", result=2),
+        call(1) + call(1067, "1", "2") + call(715, "77") + query("set role pg_monitor") + call(964, "77"),
+        query("reset role; begin") + call(964, "77") + call(154, "1", "0") + call(154, "1", "1") + query("rollback"),
+        query("reset role") + run("insert into e values (1)") + call(964, "77") + query("rollback; table e"),
+        query("set client_encoding = latin1") + call(3062, b"a\xc9"),
+    ],
     "fetch_from_bound_portals": [
         query("begin") + parse(sql) + bind(portal="p", results=[1]) + SYNC + query(first) + execute(1, "p") + SYNC
         + query("fetch absolute 5 from p" if "series" in sql else "fetch all p") + query("table e; rollback")

@@ -347,6 +347,10 @@ class TestSession:
     def estimate_bytes(self, table: Table) -> int:
         return self.node.view.sizes.estimate_bytes(table.storage)
 
+    def reader(self) -> Transaction:
+        view = self.node.view
+        return self.transaction_or_none or Transaction(view.store, view.snapshot, lambda: 0, read_only=True)
+
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         return self.node.sequences.position(sequence)[:2]
 

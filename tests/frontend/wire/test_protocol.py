@@ -307,12 +307,12 @@ def test_cancel_while_waiting_for_copy_data(served: Served) -> None:
         assert error_fields(received[0][1])["C"] == "57014"
 
 
-def test_function_call_is_rejected(served: Served) -> None:
+def test_query_follows_malformed_function_call(served: Served) -> None:
     with closing_raw(served.raw()) as client:
-        client.send(message(b"F", bytes(10)), Q)
-        received = client.read_until_ready(2)
-        assert kinds(received) == "EZTDCZ"
-        assert error_fields(received[0][1])["C"] == "0A000"
+        client.send(*[message(b"F", bytes(size)) for size in (0, 6, 9, 11)], Q)
+        received = client.read_until_ready(5)
+        assert kinds(received) == "EZ" * 4 + "TDCZ"
+        assert {error_fields(body)["C"] for _, body in received[:8:2]} == {"08P01"}
 
 
 def test_lengths(served: Served) -> None:

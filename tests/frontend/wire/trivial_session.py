@@ -235,6 +235,9 @@ class TrivialSession:
         self.copied = 0
         self.run_rest()
 
+    def function_call(self, call: object) -> None:
+        raise SqlError("0A000", "this session has no functions")
+
     def copy_fail(self, message: str) -> None:
         raise SqlError("57014", f"COPY from stdin failed: {message}")
 

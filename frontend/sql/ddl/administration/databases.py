@@ -25,6 +25,7 @@ from frontend.sql.ddl.arguments.setting_values import changed_settings
 from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, as_generator, executes
 from frontend.sql.ddl.kinds import ObjectKind, implements
+from frontend.sql.executor.large_objects import LargeObjectWriter
 from frontend.sql.functions.system.signals import pg_terminate_backend
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
@@ -77,6 +78,7 @@ def create_database(environment: DdlEnvironment, node: ast.CreateDatabase) -> St
     source = environment.catalogs.by_database[template.oid]
     if (yield from _wait_until_unused(environment, template, message)):  # Retry if those sessions have committed since.
         starts = [keys.prefix(each, 0) for each in (CATALOG_STORAGE_ID, *[one.storage for one in source.all_of(Table)])]
+        starts.append(keys.large_objects_prefix(template.oid))
         environment.transaction.reads.ranges.extend([(low, keys.successor(low)) for low in starts])
     made = Database(
         oid=draft.new_oid(),
@@ -247,6 +249,7 @@ def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
     inside = environment.catalogs.by_database[database.oid]
     objects = [oid for oid, item in inside.objects.items() if not isinstance(item, Role | Database)]
     draft.for_database(inside).drop(*objects)
+    LargeObjectWriter(environment.transaction, database.oid).drop_comments()
     for role in draft.catalog.all_of(Role):
         if database.oid in role.other_settings:
             draft.put(role.with_settings_in(database.oid, {}))

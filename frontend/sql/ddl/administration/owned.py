@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from itertools import islice
 
 import msgspec
 
@@ -10,6 +11,7 @@ from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, owne
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
+from frontend.sql.ddl.administration import large_objects
 from frontend.sql.ddl.administration.databases import change_database_owner
 from frontend.sql.ddl.administration.publications import change_publication_owner
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
@@ -18,6 +20,7 @@ from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import default_privileges, role_grants
 from frontend.sql.ddl.grants.privileges import best_grantor
 from frontend.sql.ddl.kinds import change_member_owner
+from frontend.sql.executor.large_objects import LargeObjects
 from frontend.sql.parser import ast
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
@@ -34,6 +37,8 @@ from storage.catalog.objects import (
     Table,
     View,
 )
+
+_LARGE_OBJECTS_SHOWN_MAX = 100
 
 
 @executes(ast.ReassignOwned)
@@ -59,6 +64,9 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
             if isinstance(item, Schema) and item.owner != new.oid:
                 environment.context.principal.require_database("C")
             environment.draft.put(owned_by(item, new.oid))
+    for each in names.large_objects(environment).objects():
+        if each.owner in old:
+            large_objects.change_owner(environment, each, new.oid)
     return "REASSIGN OWNED"
 
 
@@ -76,6 +84,13 @@ def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
                 removal.add(DropTarget.of(item))
     removal.run()
     environment.draft.put(*[_without(item, old, environment) for item in _objects(environment)])
+    writer = names.large_objects(environment)
+    for each in writer.objects():
+        if each.owner in old:
+            writer.remove(each.oid)
+        elif each.roles & old:
+            acl = _remaining_acl(environment, old, f"large object {each.oid}", each.access, each.owner)
+            writer.put(msgspec.structs.replace(each, acl=acl))
     for role in old:
         role_grants.forget_grantor(environment, role)
         default_privileges.forget_role(environment, role)
@@ -100,34 +115,41 @@ def _objects(environment: DdlEnvironment) -> list[CatalogObject]:
     return [item for item in environment.draft.catalog.objects.values() if not isinstance(item, Role)]
 
 
-def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnvironment) -> CatalogObject:
-    """Return the object without the privileges granted to or by these roles, and those that depend on them.
+def _remaining_acl(environment: DdlEnvironment, roles: Collection[int], name: str, usual: Access, holder: int) -> Acl:
+    """Return an ACL without the privileges granted to or by these roles, and those that depend on them.
 
     As in PostgreSQL, a grant remains unless the current role could revoke it, as its grantor or as the owner. It
-    causes a warning. The built-in ACLs of other databases are not changed.
+    causes a warning. `name` and `holder` are the name and owner of the record that stores the ACL.
     """
     catalog, may_act_as = environment.draft.catalog, environment.context.principal.has_privileges_of
 
     def held(role: int, access: Access) -> frozenset[str]:
         return Principal(catalog, role).held(access)
 
+    (kind, owner, acl), every = usual, GRANTABLE_PRIVILEGES[usual.kind]
+    for role in roles:  # PostgreSQL revokes as one grantor only.
+        by, _ = best_grantor(environment.context.principal, usual, every)
+        usual = usual._replace(acl=revoked(usual, by, role, every, False, True, held))
+    for to, by, _ in acl:
+        if by in roles or (to in roles and (may_act_as(by) or may_act_as(owner))):
+            acl = revoked(Access(kind, holder, acl), by, to, every, False, True, held)
+    if set(usual.acl) - set(acl):
+        message = f'privileges that other grantors have granted for "{name}" were revoked too'
+        environment.context.notice("01000", message, detail="PostgreSQL would keep them.", severity="WARNING")
+    for to, by, _ in acl:
+        if to in roles:
+            grantee, grantor = catalog.objects[to].name, catalog.objects[by].name
+            message = f'role "{grantee}" keeps the privileges that role "{grantor}" has granted for "{name}"'
+            environment.context.notice("01006", message, severity="WARNING")
+    return acl
+
+
+def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnvironment) -> CatalogObject:
+    """Return the object with each `_remaining_acl`. The built-in ACLs of other databases are not changed."""
+    catalog = environment.draft.catalog
+
     def kept(acl: Acl, kind: AclKind, owner: int = item.owner) -> Acl:
-        usual, every = Access(kind, owner, acl), GRANTABLE_PRIVILEGES[kind]
-        for role in roles:  # PostgreSQL revokes as one grantor only.
-            by, _ = best_grantor(environment.context.principal, usual, every)
-            usual = usual._replace(acl=revoked(usual, by, role, every, False, True, held))
-        for to, by, _ in acl:
-            if by in roles or (to in roles and (may_act_as(by) or may_act_as(owner))):
-                acl = revoked(Access(kind, item.owner, acl), by, to, every, False, True, held)
-        if set(usual.acl) - set(acl):
-            message = f'privileges that other grantors have granted for "{item.name}" were revoked too'
-            environment.context.notice("01000", message, detail="PostgreSQL would keep them.", severity="WARNING")
-        for to, by, _ in acl:
-            if to in roles:
-                grantee, grantor = catalog.objects[to].name, catalog.objects[by].name
-                message = f'role "{grantee}" keeps the privileges that role "{grantor}" has granted for "{item.name}"'
-                environment.context.notice("01006", message, severity="WARNING")
-        return acl
+        return _remaining_acl(environment, roles, item.name, Access(kind, owner, acl), item.owner)
 
     if item.acl and item.owner not in roles:
         item = msgspec.structs.replace(item, acl=kept(item.acl, TRAITS[type(item)].acl_kind))
@@ -190,6 +212,9 @@ def uses_of(environment: DdlEnvironment, role: int) -> Iterator[str]:
             for policy in item.policies if isinstance(item, Table) else ():
                 if role in policy.roles:
                     yield f"target of policy {policy.name} on {described}"
+    used = (each for each in names.large_objects(environment).objects() if role in each.roles)
+    for each in islice(used, _LARGE_OBJECTS_SHOWN_MAX):
+        yield f"{'owner of' if each.owner == role else 'privileges for'} large object {each.oid}"
     database = environment.draft.catalog.database
     for builtin in database.builtin_acls:
         if _mentions(builtin.acl, role):
@@ -202,6 +227,9 @@ def uses_of(environment: DdlEnvironment, role: int) -> Iterator[str]:
         if catalog.database_oid != database.oid:
             own = [item for item in catalog.objects.values() if not isinstance(item, Role | Database)]
             count = sum(role in named_roles(item) for item in own) + _uses_defaults(catalog.database, role)
+            count += sum(
+                role in each.roles for each in LargeObjects(environment.transaction, catalog.database_oid).objects()
+            )
             if count:
                 yield f"{count} object{'' if count == 1 else 's'} in database {catalog.database.name}"
 

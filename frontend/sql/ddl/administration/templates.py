@@ -20,6 +20,7 @@ from frontend.sql.binder.definitions import value_column
 from frontend.sql.binder.references import OBJECT_TYPES
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl.sequence_allocator import state_row
+from frontend.sql.executor.large_objects import LargeObjectWriter
 from frontend.sql.planner.statistics import statistics_key
 from frontend.transaction.write_buffer import ENTRY_PUT, INSERT
 from frontend.types import oids
@@ -116,6 +117,8 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
         elif isinstance(item, Sequence) and isinstance(copy, Sequence):
             key, value = state_row(copy, *environment.context.system.sequence_position(item))
             environment.transaction.put(key, value, INSERT)
+    for _ in LargeObjectWriter(environment.transaction, made.oid).copy_from(source.database_oid):
+        yield _YIELD
 
 
 def _types_of(source: Catalog, extension: Extension) -> tuple[InstalledType, ...]:

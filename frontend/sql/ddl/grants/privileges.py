@@ -386,6 +386,8 @@ def _targets(environment: DdlEnvironment, node: ast.Grant, builtins: BuiltinAcls
             return found
         case "schema":
             return [_schema(environment, builtins, parts[-1]) for parts in node.objects]
+        case "large object":
+            return [_large_object(environment, number) for (number,) in node.objects]
         case "database":
             return [_database(environment, parts[-1]) for parts in node.objects]
         case "function" | "procedure" | "routine":
@@ -470,6 +472,15 @@ def _schema(environment: DdlEnvironment, builtins: BuiltinAcls, name: str) -> Ta
     if found is None and name in registry.SYSTEM_SCHEMAS:
         return _builtin(environment, builtins, "schema", registry.SYSTEM_SCHEMAS[name], name)
     return _relation(environment, names.find_schema(environment, name))
+
+
+def _large_object(environment: DdlEnvironment, number: str) -> Target:
+    item = names.find_large_object(environment, number)
+
+    def store(acl: Acl) -> None:
+        names.large_objects(environment).put(msgspec.structs.replace(item, acl=acl))
+
+    return Target(item.access, "large object", f"large object {item.oid}", store)
 
 
 def _database(environment: DdlEnvironment, name: str) -> Target:

@@ -26,7 +26,6 @@ UNSUPPORTED_KINDS = (
     ("event", "trigger"),
     ("foreign", "data", "wrapper"),
     ("foreign", "table"),
-    ("large", "object"),
     ("language",),
     ("trusted", "procedural", "language"),
     ("trusted", "language"),
@@ -222,6 +221,9 @@ def parse_comment(parser: Parser) -> ast.Comment:
     elif parser.accept_any("type", "domain"):
         result.type = parser.type_name()
         result.names = result.type.names
+    elif parser.accept("large"):
+        parser.expect("object")
+        result.kind, result.names = "large object", [parser.number_text()]
     elif parser.accept("column"):
         result.names = parser.qualified_name()
     elif parser.accept_any("constraint", *ON_RELATION):
@@ -233,7 +235,7 @@ def parse_comment(parser: Parser) -> ast.Comment:
         result.names = [*parser.qualified_name(), name]
     elif parser.accept_any("database", "role", "tablespace", "subscription"):
         result.names = [parser.name()]
-    elif kind in ("cast", "operator", "large", "transform"):
+    elif kind in ("cast", "operator", "transform"):
         raise unsupported(f"COMMENT ON {kind.upper()}", position=position)
     elif (simple := parser.words(SIMPLE_DROPS, strict=False)) is not None:
         result.kind = simple
@@ -268,6 +270,14 @@ def parse_alter_schema(parser: Parser) -> ast.Statement:
     """Parse ALTER SCHEMA."""
     position = parser.begin("alter", "schema")
     return parse_alter_named(parser, "schema", [parser.name()], position)
+
+
+@production("alter large")
+def parse_alter_large_object(parser: Parser) -> ast.SetOwner:
+    """Parse ALTER LARGE OBJECT."""
+    position, number = parser.begin("alter", "large", "object"), parser.number_text()
+    parser.expect("owner", "to")
+    return ast.SetOwner("large object", [number], parse_role(parser), position=position)
 
 
 @production("load, import")

@@ -38,7 +38,7 @@ def test_only_the_keys_of_existing_relations_remain() -> None:
             while view.move() or view.collect(view.snapshot + 1):
                 pass
             found = {stored[: keys.PREFIX_LENGTH] for stored, _ in contents(view)}
-            owned = owned_prefixes(view.catalogs)
+            owned = owned_prefixes(view.catalogs) - {*map(keys.large_objects_prefix, view.catalogs.by_database)}
             assert {place for place in found if place >= keys.prefix(FIRST_USER_STORAGE_ID, 0)} == owned
             assert len(owned) == 4
         assert node.verify()["ok"]

@@ -99,6 +99,22 @@ def test_inherited_rows_stay_in_their_tables(move: Move) -> None:
     move.assert_equal()
 
 
+def test_large_objects(move: Move) -> None:
+    move.source.execute(
+        """SELECT lo_from_bytea(g, g::text::bytea) FROM generate_series(1, 4) g; SELECT lo_put(1, 1100000, 'end');
+        ALTER LARGE OBJECT 1 OWNER TO pg_monitor; COMMENT ON LARGE OBJECT 1 IS 'it''s long';
+        GRANT SELECT ON LARGE OBJECT 1 TO pg_checkpoint WITH GRANT OPTION;
+        SET ROLE pg_checkpoint; GRANT SELECT ON LARGE OBJECT 1 TO PUBLIC; RESET ROLE"""
+    )
+    move.pause_when_ready()
+    move.source.execute("SELECT lo_put(1, 1100000, 'END'), lo_unlink(2), lo_create(4294967295)")
+    move.source.execute("REVOKE ALL ON LARGE OBJECT 3 FROM postgres")
+    move.run("--cut-over")
+    query = """SELECT oid, lomowner, lomacl::text, obj_description(oid, 'pg_largeobject'), md5(lo_get(oid))
+               FROM pg_largeobject_metadata ORDER BY 1"""
+    assert move.target.execute(query).fetchall() == move.source.execute(query).fetchall()
+
+
 def test_report_changes_nothing(move: Move) -> None:
     move.source.execute(
         f"""{SMALL}; CREATE ROLE "Missing role"; ALTER TABLE t OWNER TO "Missing role";
@@ -124,7 +140,7 @@ def test_report_changes_nothing(move: Move) -> None:
         "function public.parsed()": "Not supported: 0A000",
         "server far": "Not supported: 0A000",
         "user mapping USER MAPPING postgres SERVER far": "Not supported",
-        "large objects: 1": "Not supported",
+        "large objects: 1": "Note: Changes to large objects",
         "public.keyless": "Note: These tables have no replica identity",
         "public.cache": "Note: Unlogged",
         "work_mem": "Note: The settings",

@@ -197,6 +197,9 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "txid_status": ("txid_status(txid_current())",),
     "version": ("version() like 'PostgreSQL 16.%'",),
     # Functions that need an existing object.
+    "lo_creat": ("lo_unlink(lo_creat(-1))",),
+    "lo_create": ("lo_unlink(lo_create(0))",),
+    "lo_from_bytea": ("lo_unlink(lo_from_bytea(0, 'x'))",),
     "currval": ("nextval('counter') = currval('counter')",),
     "lastval": ("nextval('counter') = lastval()",),
     "nextval": ("nextval('counter')",),

@@ -1,0 +1,156 @@
+"""Large objects work with real clients, concurrent sessions and the tools that move data.
+
+Method: data that libpq and pg_dump write must come back unchanged. sql/large_objects.sql compares the functions with
+PostgreSQL's.
+"""
+
+from __future__ import annotations
+
+import random
+import subprocess
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import psycopg2
+import pytest
+from psycopg import errors
+
+from tests.oracle import Oracle, client
+from tests.server import Server
+
+pytestmark = pytest.mark.long
+
+Connection = psycopg.Connection[Any]
+DATA = random.Random(1).randbytes(70_000)
+
+
+def value(connection: Connection, query: str) -> Any:
+    return connection.execute(query).fetchall()[0][0]
+
+
+def run(program: str, *arguments: str, stdin: bytes = b"") -> bytes:
+    return subprocess.run([client(program), *arguments], input=stdin, stdout=subprocess.PIPE, check=True).stdout
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Server]:
+    with Server() as server:
+        yield server
+        assert server.stop() == 0
+        assert server.verify()["ok"]
+
+
+def test_libpq_reads_what_a_file_would_hold(node: Server, tmp_path: Path) -> None:
+    draw = random.Random(2).randrange
+    with closing(psycopg2.connect(node.dsn)) as connection, (tmp_path / "model").open("w+b", buffering=0) as model:
+        large = connection.lobject(0, "rwb")
+        for step in range(120):
+            offset, size = draw(8) * 1024 + draw(3), draw(1, 6) * 1024 - draw(3)
+            assert large.seek(offset) == model.seek(offset)
+            if step % 7 == 0:
+                large.truncate(model.truncate(size))
+                connection.commit()
+                large = connection.lobject(large.oid, "rwb")
+            elif step % 2:
+                assert large.write(DATA[step:][:size]) == model.write(DATA[step:][:size])
+            else:
+                assert large.read(size) == model.read(size)
+
+
+def test_dump_and_restore(node: Server, oracle: Oracle, tmp_path: Path) -> None:
+    (tmp_path / "in").write_bytes(DATA)
+    first, middle, last = f"{node.dsn} dbname=first", f"{oracle.dsn} dbname=with_blobs", f"{node.dsn} dbname=last"
+    run("psql", node.dsn, "-c", "CREATE DATABASE first", "-c", "CREATE DATABASE last")
+    oracle.execute("CREATE DATABASE with_blobs")
+    script = f"""\\lo_import {tmp_path}/in 'a file'
+        \\set oid :LASTOID
+        GRANT SELECT ON LARGE OBJECT :oid TO PUBLIC; ALTER LARGE OBJECT :oid OWNER TO pg_monitor"""
+    oid = run("psql", first, "-vON_ERROR_STOP=1", stdin=script.encode()).split()[1].decode()
+    run("psql", middle, "-vON_ERROR_STOP=1", stdin=run("pg_dump", first))
+    run("pg_restore", "-d", last, "--clean", "--if-exists", stdin=run("pg_dump", middle, "-Fc"))
+    run("psql", node.dsn, "-c", "CREATE DATABASE copied TEMPLATE last")
+    run("psql", node.dsn, "-c", "DROP DATABASE last")
+    copied = f"{node.dsn} dbname=copied"
+    run("psql", copied, "-c", f"\\lo_export {oid} {tmp_path}/out")
+    assert (tmp_path / "out").read_bytes() == DATA
+    (listing,) = {run("psql", dsn, "-c", "\\lo_list+") for dsn in (first, middle, copied)}
+    assert b"a file" in listing
+    assert oid.encode() not in run("psql", node.dsn, "-c", "\\lo_list")
+    oracle.execute("DROP DATABASE with_blobs")
+
+
+def test_retry_after_a_lock_wait_restores_descriptors(node: Server) -> None:
+    with node.connect() as one, node.connect() as two, node.connect() as watcher, ThreadPoolExecutor(1) as thread:
+        one.execute("SELECT lo_create(1), lo_from_bytea(2, '..')")
+        one.execute("BEGIN; SELECT lo_put(2, 0, 'a')")
+        two.execute("BEGIN; SELECT lo_open(1, 131072)")
+        waiter = thread.submit(value, two, "SELECT lo_open(1, 262144), lowrite(0, 'once'), lo_put(2, 1, 'b')")
+        while not (waiter.done() or value(watcher, f"SELECT pg_blocking_pids({two.info.backend_pid}), pg_sleep(0.01)")):
+            pass
+        assert value(watcher, "SELECT count(*) FROM pg_locks WHERE NOT granted") == 1
+        one.execute("COMMIT")
+        assert waiter.result() == 1
+        assert value(two, "SELECT lo_get(1) || lo_get(2)") == b"onceab"
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ("SELECT lo_put(3, 9000, 'orphan')", "SELECT lo_unlink(3)"),
+        ("COMMENT ON LARGE OBJECT 3 IS 'orphan'", "SELECT lo_unlink(3)"),
+        ("SET LOCAL ROLE leaving; SELECT lo_create(4)", "DROP ROLE leaving"),
+    ],
+)
+def test_concurrent_removal_leaves_no_orphans(node: Server, statements: tuple[str, str], order: int) -> None:
+    with node.connect() as one, node.connect() as two:
+        one.execute("SELECT lo_unlink(oid) FROM pg_largeobject_metadata; SELECT lo_create(3)")
+        one.execute("DROP ROLE IF EXISTS leaving; CREATE ROLE leaving")
+        for connection, statement in zip((one, two), statements[::order], strict=True):
+            connection.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {statement}")
+        one.execute("COMMIT")
+        with pytest.raises(errors.SerializationFailure):
+            two.execute("COMMIT")
+
+
+def test_only_the_owner_reads_the_past(node: Server) -> None:
+    with node.connect() as connection:
+        connection.execute("CREATE ROLE author; CREATE ROLE reader; SET ROLE author; SELECT lo_from_bytea(5, 'old')")
+        connection.execute("GRANT SELECT ON LARGE OBJECT 5 TO reader")
+        begin = f"BEGIN AS OF SYSTEM TIME '{value(connection, 'SELECT clock_timestamp()::text')}'"
+        connection.execute("SELECT lo_put(5, 0, 'new')")
+        connection.execute(begin)
+        assert value(connection, "SELECT lo_get(5)") == b"old"
+        connection.execute("SET ROLE reader")
+        with pytest.raises(errors.InsufficientPrivilege, match="history"):
+            connection.execute("SELECT lo_get(5)")
+
+
+def test_changes_are_neither_published_nor_undone(node: Server) -> None:
+    with node.connect() as connection:
+        connection.execute("CREATE TABLE t (o oid PRIMARY KEY); CREATE PUBLICATION p FOR ALL TABLES")
+        connection.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput', true)")
+        connection.execute("SELECT lo_from_bytea(0, 'alone')")
+        txid = value(connection, "INSERT INTO t VALUES (lo_from_bytea(0, 'x')) RETURNING txid_current()")
+        connection.execute("UPDATE t SET o = 1")
+        changes = "pg_logical_slot_get_binary_changes('s', NULL, NULL, 'proto_version', '1', 'publication_names', 'p')"
+        assert value(connection, f"SELECT string_agg(substr(data, 1, 1), '') FROM {changes}") == b"BRICBUC"
+        with pytest.raises(errors.FeatureNotSupported, match="large objects"):
+            connection.execute(f"SELECT sys.undo_sql({txid})")
+
+
+def test_restart_keeps_data_and_reuses_no_oid(node: Server) -> None:
+    with node.connect() as connection:
+        connection.execute("CREATE TABLE in_same_transaction AS SELECT lo_from_bytea(6, %s)", (DATA,))
+        removed = value(connection, "SELECT lo_create(0)")
+        connection.execute(f"SELECT lo_unlink({removed})")
+    node.kill()
+    node.start()
+    with node.connect() as connection:
+        assert value(connection, "SELECT lo_get(6)") == DATA
+        assert removed not in value(connection, "SELECT array_agg(lo_create(0)) FROM generate_series(1, 50)")
+        assert value(connection, "SELECT pg_database_size('postgres')") > len(DATA)
