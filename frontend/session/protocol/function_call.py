@@ -17,7 +17,7 @@ from frontend.session.protocol.simple_query import begin_statement
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.client import Client
 from frontend.session.state.prepared import PreparedStatement, expand_formats, in_failed_transaction
-from frontend.sql.system_catalog.object_names import find_proc
+from frontend.sql.system_catalog.routines import find_proc
 from frontend.wire.codec import messages
 
 _FIRST_FIELD = 7

@@ -221,7 +221,7 @@ class InsertBinding:
         for each in nodes(where):
             if isinstance(each, ast.Parameter):  # The parameters of this statement are the fields.
                 raise SqlError("42P02", f"there is no parameter ${each.number}", position=each.position)
-        columns = [value and query.new_column("", value) for value in values]
+        columns = [query.new_column("", value) if value else None for value in values]
         ids = {number: column.id if column else self.binding.new_id() for number, column in enumerate(columns, 1)}
         query.namespace = [row_namespace(query, table.name, table.columns, ids, self.schema, table, self.privileges)]
         condition = bind_clause(query, where, "COPY WHERE", "WHERE")
@@ -231,7 +231,7 @@ class InsertBinding:
                 raise SqlError("42P10", message, detail=f'Column "{column.name}" is a generated column.')
         row = logical.Values(columns=(*filter(None, columns),), rows=((*filter(None, values),),))
         source = logical.Filter(columns=row.columns, input=row, condition=condition)
-        return source, tuple([column and reference(column) for column in columns])
+        return source, tuple([reference(column) if column else None for column in columns])
 
     def plan(self) -> logical.Plan:
         """Bind the statement and build the Insert node."""
