@@ -49,7 +49,7 @@ WITHOUT_EFFECTS = frozenset({
     "pg_get_function_arg_default", "pg_get_function_arguments", "pg_get_function_identity_arguments",
     "pg_get_functiondef",
     # Reading the state of the node. The functions named pg_stat_get_… belong here too.
-    "pg_collation_actual_version", "pg_database_collation_actual_version", "pg_current_snapshot",
+    "pg_collation_actual_version", "pg_database_collation_actual_version", "pg_describe_object", "pg_current_snapshot",
     "txid_current_snapshot",
     "pg_blocking_pids", "pg_control_checkpoint", "pg_control_system", "pg_current_wal_flush_lsn",
     "pg_current_wal_insert_lsn", "pg_current_wal_lsn", "pg_database_size", "pg_hba_file_rules",
