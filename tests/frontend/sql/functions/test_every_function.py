@@ -45,6 +45,7 @@ VALUES: dict[str, list[str]] = {
     "oid": ["1259::oid", "10::oid", "23::oid"],
     "xid": ["'5'::xid", "'7'::xid"],
     "xid8": ["'5'::xid8", "'7'::xid8"],
+    "money": ["'1234.56'::money", "'-0.05'::money"],
     "pg_snapshot": ["'3:9:5,6'::pg_snapshot", "'6:6:'::pg_snapshot"],
     "txid_snapshot": ["'3:9:5,6'::txid_snapshot", "'6:6:'::txid_snapshot"],
     "cid": ["'5'::cid"],
