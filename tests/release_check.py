@@ -58,13 +58,14 @@ ON_EACH_NODE = " ".join(
 PARTS = {
     "hosts": Part("tests/hosts", "release", 0),
     "products": Part("tests/products", "release", 2),
+    "suites": Part("tests/suites", "release", 0),
     "ci": Part("tests", "not release"),
-    "scenarios": Part("tests --ignore=tests/hosts --ignore=tests/products", "release"),
+    "scenarios": Part("tests --ignore=tests/hosts --ignore=tests/products --ignore=tests/suites", "release"),
     "gateways": Part(f"{ON_EACH_NODE} tests/metamorphic", "not release", 2, "SCALE_OUT"),
     "local-gateway": Part(ON_EACH_NODE, "not release", 0, "LOCAL_GATEWAY"),
     "portable": Part(ON_EACH_NODE, "not release", 0, "PORTABLE"),
 }
-STAGES = (("scenarios", "products", "gateways", "local-gateway", "portable"), ("ci", "hosts"))
+STAGES = (("scenarios", "products", "suites", "gateways", "local-gateway", "portable"), ("ci", "hosts"))
 """The first part of a stage keeps the CPUs busy. The others often wait, so they run meanwhile, one at a time.
 
 The hosts do not run with the scenarios: each host has a cgroup, and together they would take most of the CPU time.
