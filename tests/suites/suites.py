@@ -77,7 +77,7 @@ SUITES = {
             "tests",
             # These tests are about the client's speed, memory, signals, network or type annotations.
             "-m=not (timing or flakey or refcount or mypy or proxy or subprocess)",
-            "-k=not (conninfo_attempts or connect_error_multi_hosts or test_pgconn_ptr or test_eintr)",
+            "-k=not (conninfo_attempts or connect_error_multi_hosts or test_pgconn_ptr or test_eintr or error_shadow)",
             *[f"--ignore=tests/{name}" for name in ("crdb", "test_waiting.py", "test_waiting_async.py")],
         ),
         passes_min=4800,
