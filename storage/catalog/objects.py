@@ -872,10 +872,25 @@ Its array type has no record: `type_forms.array_of` computes that OID.
 """
 
 
+class ExtensionMember(msgspec.Struct, frozen=True, array_like=True):
+    """An object that belongs to an extension. `acls` has its rows of pg_init_privs: (attribute number or 0, ACL)."""
+
+    oid: int
+    acls: tuple[tuple[int, tuple[AclEntry, ...]], ...] = ()
+
+
+class ConfigurationTable(msgspec.Struct, frozen=True, array_like=True):
+    """A table or sequence of an extension whose rows pg_dump includes. `condition` is a WHERE clause, or ""."""
+
+    oid: int
+    condition: str
+
+
 class Extension(Record, frozen=True, kw_only=True, tag="extension"):
     """An extension installed by CREATE EXTENSION.
 
-    Its objects are the same in every database (`frontend.builtin.extensions`) and are resolved in `schema`.
+    The objects of a built-in one are the same in every database (`frontend.builtin.extensions`) and are resolved in
+    `schema`. Those that scripts create have records of their own.
 
     Attributes:
         release: The version set by CREATE EXTENSION … VERSION or ALTER EXTENSION … UPDATE.
@@ -884,6 +899,8 @@ class Extension(Record, frozen=True, kw_only=True, tag="extension"):
         types: The types that it installed. Their OIDs are the same in every database, so they cannot have records of
             their own; `Catalog.replace` adds them to the catalog's objects. Extensions installed by earlier releases
             have separate type records, in one database only.
+        members: The objects with records of their own, and perhaps dropped ones (`frontend.sql.ddl.extension_members`).
+        relocatable, requires: From its control file, unless it is built in.
     """
 
     database: int = DATABASE_OID
@@ -892,6 +909,25 @@ class Extension(Record, frozen=True, kw_only=True, tag="extension"):
     release: str
     relations: tuple[int, ...] = ()
     types: tuple[InstalledType, ...] = ()
+    members: tuple[ExtensionMember, ...] = ()
+    configuration: tuple[ConfigurationTable, ...] = ()
+    relocatable: bool = False
+    requires: tuple[str, ...] = ()
+
+
+class EventTrigger(Record, frozen=True, kw_only=True, tag="event trigger"):
+    """A trigger on the DDL of a database.
+
+    Attributes:
+        tags: The command tags of WHEN TAG IN, or none for all commands.
+        enabled: As in `Trigger`.
+    """
+
+    database: int
+    event: str
+    function: int
+    tags: tuple[str, ...] = ()
+    enabled: str = "O"
 
 
 class SchemaMember(Record, frozen=True, kw_only=True):
@@ -1032,9 +1068,9 @@ TextSearchObject = TextSearchDictionary | TextSearchConfiguration
 
 Member = Routine | Collation | TextSearchObject | ExtendedStatistics
 Relation = Table | View | Index | Sequence
-CatalogObject = (
-    Schema | Relation | MaterializedView | Role | Database | Publication | UserType | Extension | Member | UserCast
-)
+DatabaseMember = Schema | Publication | Extension | EventTrigger | UserCast
+"""The records that store the OID of their database."""
+CatalogObject = DatabaseMember | Relation | MaterializedView | Role | Database | UserType | Member
 
 
 class Traits(NamedTuple):
@@ -1048,7 +1084,9 @@ class Traits(NamedTuple):
     """
 
     system_catalog: str
-    family: Literal["relation", "type", "member", "schema", "extension", "publication", "cast", "shared"]
+    family: Literal[
+        "relation", "type", "member", "schema", "extension", "publication", "cast", "event trigger", "shared"
+    ]
     acl_kind: Literal["table", "sequence", "schema", "database", "function", "type"] = "table"
     record_format: int = 0
 
@@ -1063,6 +1101,7 @@ TRAITS: dict[type[Record], Traits] = {
     TextSearchDictionary: Traits("pg_ts_dict", "member"),
     TextSearchConfiguration: Traits("pg_ts_config", "member"),
     ExtendedStatistics: Traits("pg_statistic_ext", "member"),
+    EventTrigger: Traits("pg_event_trigger", "event trigger"),
     Schema: Traits("pg_namespace", "schema", "schema"),
     Extension: Traits("pg_extension", "extension"),
     Publication: Traits("pg_publication", "publication"),

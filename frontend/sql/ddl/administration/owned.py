@@ -20,6 +20,7 @@ from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import default_privileges, role_grants
 from frontend.sql.ddl.grants.privileges import best_grantor
 from frontend.sql.ddl.kinds import change_member_owner
+from frontend.sql.ddl.routines.event_triggers import change_event_trigger_owner
 from frontend.sql.executor.large_objects import LargeObjects
 from frontend.sql.parser import ast
 from storage.catalog.objects import (
@@ -28,6 +29,7 @@ from storage.catalog.objects import (
     TRAITS,
     CatalogObject,
     Database,
+    EventTrigger,
     Index,
     Member,
     Policy,
@@ -58,6 +60,8 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
             change_publication_owner(environment, item, new.oid)
         elif isinstance(item, Database):
             change_database_owner(environment, item, new.oid)
+        elif isinstance(item, EventTrigger):
+            change_event_trigger_owner(environment, item, new.oid)
         elif isinstance(item, Member):
             change_member_owner(environment, item, node.new_role)
         else:

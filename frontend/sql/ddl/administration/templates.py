@@ -31,14 +31,13 @@ from storage.catalog.objects import (
     FIRST_USER_OID,
     CatalogObject,
     Database,
+    DatabaseMember,
     Extension,
     InstalledType,
-    Publication,
     Role,
     Schema,
     Sequence,
     Table,
-    UserCast,
 )
 from storage.catalog.partitions import ancestors
 from storage.catalog.references import (
@@ -105,7 +104,7 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
         copy = values.record(item)
         if isinstance(copy, Table):
             copy = msgspec.structs.replace(copy, storage=draft.new_storage_id(copy.oid))
-        elif isinstance(copy, Schema | Publication | Extension | UserCast):
+        elif isinstance(copy, DatabaseMember):
             copy = msgspec.structs.replace(copy, database=made.oid)
         copies.append(copy)
     shared: dict[int, CatalogObject] = {
