@@ -19,8 +19,12 @@ import psycopg2
 import pytest
 from psycopg import errors
 
+from storage.comparison import contents
+from storage.erasure import drop_unowned
+from storage.view import StorageView
 from tests.oracle import Oracle, client
 from tests.server import Server
+from tests.tiers import needs_full_node
 
 pytestmark = pytest.mark.long
 
@@ -154,3 +158,22 @@ def test_restart_keeps_data_and_reuses_no_oid(node: Server) -> None:
         assert value(connection, "SELECT lo_get(6)") == DATA
         assert removed not in value(connection, "SELECT array_agg(lo_create(0)) FROM generate_series(1, 50)")
         assert value(connection, "SELECT pg_database_size('postgres')") > len(DATA)
+
+
+@needs_full_node("opens the storage view")
+def test_garbage_collection_removes_only_the_objects_of_dropped_databases(node: Server) -> None:
+    with node.connect() as connection:
+        connection.execute("CREATE TABLE with_ddl AS SELECT lo_from_bytea(0, 'must stay')")
+        connection.execute("CREATE DATABASE gone")
+        with node.connect(dbname="gone") as other:
+            other.execute("SELECT lo_from_bytea(0, 'must go')")
+        connection.execute("DROP DATABASE gone WITH (FORCE)")
+    assert node.stop() == 0
+    with closing(StorageView(node.data / "view")) as view:
+        for _ in range(2):  # The second round follows the step with which erasure looks for rows without a table.
+            while view.move() or view.collect(view.snapshot + 1):
+                pass
+            stored = b"".join(value for _, value in contents(view))
+            assert (b"must stay" in stored, b"must go" in stored) == (True, False)
+            drop_unowned(view, view.snapshot + 1)
+    node.start()

@@ -20,6 +20,7 @@ from frontend.sql.ddl.command_tags import event_tag
 from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.kinds import KINDS, RecordKind
 from frontend.sql.ddl.types.casts import find_owned_cast
+from frontend.sql.executor.large_objects import LARGE_OBJECT_CLASS_OID
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.identities import Identity, address_of, identities
@@ -164,6 +165,8 @@ def _named(environment: DdlEnvironment, node: ast.Statement, tag: str) -> Addres
             return _part(catalog, relation, kind, node.object or "")
         return None if relation is None else address_of(relation)
     match node:
+        case _ if kind == "large object":
+            return LARGE_OBJECT_CLASS_OID, names.find_large_object(environment, parts[0]).oid, 0
         case ast.AlterRoutine():
             return PROC_OID, find_function(environment, kind, node.signature).oid, 0
         case ast.Comment(kind="cast") if node.function is not None:

@@ -12,7 +12,9 @@ from frontend.errors import unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.ddl_report import Address
 from frontend.sql.binder.types import Types
+from frontend.sql.executor.large_objects import LARGE_OBJECT_CLASS_OID
 from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.large_objects import large_objects
 from frontend.sql.system_catalog.relations import (
     ATTRDEF_OID,
     CLASS_OID,
@@ -59,6 +61,7 @@ _SQL_TYPES = (
 _KINDS = {
     CLASS_OID: "relation", TYPE_OID: "type", PROC_OID: "routine", NAMESPACE_OID: "schema", TRIGGER_OID: "trigger",
     CONSTRAINT_OID: "constraint", POLICY_OID: "policy", ATTRDEF_OID: "default value",
+    LARGE_OBJECT_CLASS_OID: "large object",
 }  # fmt: skip
 
 
@@ -175,6 +178,8 @@ def _relation_parts(item: Table | View, whole: Identity) -> Iterator[Entry]:
 def identify(catalog: Catalog, address: Address) -> Identity | None:
     """Return the identity of an object or part that has a record, or None. Only sql_drop gives a trigger a schema."""
     class_oid, oid, _ = address
+    if class_oid == LARGE_OBJECT_CLASS_OID:  # It has no record, so the caller must know that it exists.
+        return Identity("large object", None, None, str(oid), [str(oid)], [])
     if class_oid in (ATTRDEF_OID, REWRITE_OID):  # These OIDs are computed, and are in no record.
         holders: Sequence[CatalogObject] = [*catalog.all_of(Table), *catalog.all_of(View)]
     else:
@@ -186,6 +191,8 @@ def identify(catalog: Catalog, address: Address) -> Identity | None:
 def _identify_any(context: Context, class_oid: int, oid: int, number: int) -> Identity | None:
     """Identify an object that may be built in. Raise 0A000 if it may be one of an unsupported kind."""
     catalog = context.catalog
+    if class_oid == LARGE_OBJECT_CLASS_OID and large_objects(context).find(oid) is None:
+        return None
     if found := identify(catalog, (class_oid, oid, number)):
         return found
     if class_oid == TYPE_OID and oid in pg_type_rows():

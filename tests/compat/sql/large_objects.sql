@@ -80,6 +80,16 @@ CREATE TABLE used AS SELECT unnest(ARRAY[body, extra, more]) AS o FROM t;
 ALTER TABLE t ALTER body TYPE text USING convert_from(lo_get(body), 'UTF8');
 SELECT id, body FROM t ORDER BY id;
 SELECT sum(lo_unlink(m.oid)) FROM pg_largeobject_metadata m JOIN used ON m.oid = o;
+BEGIN;
+CREATE FUNCTION report() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+  RAISE NOTICE '%', (SELECT (classid, objid, command_tag, object_type, object_identity) FROM pg_event_trigger_ddl_commands());
+END $$;
+CREATE EVENT TRIGGER report ON ddl_command_end EXECUTE FUNCTION report();
+ALTER LARGE OBJECT 9001 OWNER TO pg_monitor;
+COMMENT ON LARGE OBJECT 9001 IS 'x';
+GRANT ALL ON LARGE OBJECT 9001 TO PUBLIC;
+SELECT pg_identify_object(2613, 9001, 0)::text, pg_identify_object(2613, 9999, 0)::text;
+ROLLBACK;
 -- Privileges.
 CREATE ROLE lo_owner;
 CREATE ROLE lo_other;
