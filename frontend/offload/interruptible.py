@@ -52,6 +52,7 @@ PREEMPTIBLE = frozenset(
         "frontend.services.plans.plan_variants", "frontend.session.commands.bulk_values",
         "frontend.session.commands.concurrent_index", "frontend.session.commands.copy",
         "frontend.session.commands.cursors", "frontend.session.commands.ddl", "frontend.session.commands.dispatch",
+        "frontend.session.protocol.function_call",
         "frontend.session.commands.event_triggers", "frontend.session.commands.explain",
         "frontend.session.commands.large_statements", "frontend.session.commands.results",
         "frontend.session.commands.transactions", "frontend.session.protocol.extended_query",

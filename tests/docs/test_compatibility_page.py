@@ -106,7 +106,7 @@ REFUSED: dict[str, list[str]] = {
         "CREATE FUNCTION x() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM NEW.ctid; END'; CREATE TABLE x (a int);"
         "CREATE TRIGGER x AFTER INSERT ON x FOR EACH ROW EXECUTE FUNCTION x(); INSERT INTO x VALUES (1)"
     ],
-    "Large objects": ["SELECT lo_create(0)"],
+    "The server-side functions `lo_import` and `lo_export`": ["SELECT lo_import('x')", "SELECT lo_export(1, 'x')"],
     "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
     "Text search parsers and templates, and dictionaries that read files (Ispell, synonym, thesaurus)": [
         "CREATE TEXT SEARCH TEMPLATE x (LEXIZE = dsimple_lexize)",
@@ -133,7 +133,6 @@ REFUSED: dict[str, list[str]] = {
     "Variable-width lookbehind in regular expressions": ["SELECT 'ab' ~ '(?<=a+)b'"],
     "The type `xml`": ["CREATE TABLE x (a xml)"],
     "`COPY` with a server-side file or program": ["COPY page_t TO '/tmp/x'", "COPY page_t FROM PROGRAM 'true'"],
-    "`COPY FROM … WHERE`": ["COPY page_t FROM STDIN WHERE a > 1"],
     "Physical replication": ["SELECT pg_create_physical_replication_slot('s')"],
     "Two-phase decoding in replication slots": [
         "SELECT pg_create_logical_replication_slot('page', 'pgoutput', false, true)"

@@ -84,6 +84,11 @@ def run(sql: str, *values: str | None, rows: int = 0) -> bytes:
     return parse(sql) + bind(*values) + describe() + execute(rows)
 
 
+def call(oid: int, *values: str | bytes | None, formats: Sequence[int] = (), result: int = 0) -> bytes:
+    """Build a FunctionCall message."""
+    return message(b"F", oid.to_bytes(4) + bind(*values, formats=formats)[7:-2] + result.to_bytes(2))
+
+
 def copy_data(data: str | bytes) -> bytes:
     """Build a CopyData message."""
     return message(b"d", data.encode() if isinstance(data, str) else data)
@@ -188,6 +193,13 @@ def pair(oracle: Oracle, boreal: Server) -> Iterator[Pair]:
 # ── Simple query scenarios: each string is one Query message ─────────────────────────────────────────────────────────
 
 SIMPLE: dict[str, list[str]] = {
+    "invalid_copy_conditions": [
+        "alter table t add g int generated always as (a) stored",
+        *[
+            f"copy t from stdin where {condition}"
+            for condition in ("a", "x", "a = $1", "g = 1", "(select true)", "max(a) = 1", "generate_series(1, 2) = 1")
+        ],
+    ],
     "several_statements": ["select 1; select a from t where a = 2; select 'x'"],
     "several_statements_no_rows": ["select a from t where a = 99; ; select 1"],
     "implicit_transaction_undone_by_error": [
@@ -858,6 +870,21 @@ BEGIN, COMMIT, ROLLBACK = query("begin"), query("commit"), query("rollback")
 ALL_E = query("select * from e order by a")
 
 EXTENDED: dict[str, list[bytes]] = {
+    # The functions are int4div, generate_series, lo_create, lo_unlink and reverse.
+    "function_calls": [
+        call(154, "6", "2") + call(154, "6", None) + call(154, b"\0\0\0\6", "3", formats=[1, 0], result=1),
+        call(154, "x", "1") + call(154, "1") + call(154, "1", "1", formats=[0] * 3) + call(154, "1", "1", result=2),
+        call(1) + call(1067, "1", "2") + call(715, "77") + query("set role pg_monitor") + call(964, "77"),
+        query("reset role; begin") + call(964, "77") + call(154, "1", "0") + call(154, "1", "1") + query("rollback"),
+        query("reset role") + run("insert into e values (1)") + call(964, "77") + query("rollback; table e"),
+        query("set client_encoding = latin1") + call(3062, b"a\xc9"),
+    ],
+    "fetch_from_bound_portals": [
+        query("begin") + parse(sql) + bind(portal="p", results=[1]) + SYNC + query(first) + execute(1, "p") + SYNC
+        + query("fetch absolute 5 from p" if "series" in sql else "fetch all p") + query("table e; rollback")
+        for sql in ("select generate_series(0, 9)", "insert into e select a from t returning a", "show timezone")
+        for first in ("move forward 2 p", "fetch 1 p")
+    ],
     "after_several_statements_that_failed": [query("select 1; select 1/0"), run("lock t"), SYNC, run("vacuum t"), SYNC],
     "plain": [run(SELECT_T), SYNC],
     "describe_statement": [parse("select a, b, c from t where a = $1 and b = $2", "s"), describe("S", "s"), SYNC],
