@@ -223,6 +223,7 @@ def test_no_attempt_has_an_effect(node: Server) -> None:
         observer.execute("select 1 as counted")
         writer.execute("begin")
         txid = value(writer, "select txid_current()")
+        writer.execute("rollback; begin")  # Asking for the status of that transaction would commit a fence.
         before = observer.execute(STATE).fetchall()
         wrong = []
         for attempt in ATTEMPTS:
