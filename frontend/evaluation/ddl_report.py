@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from frontend.errors import SqlError
+
 Address = tuple[int, int, int]
 """An object or a part of one, as in pg_depend: (OID of its system relation, its OID, attribute number or 0)."""
 
@@ -25,7 +27,8 @@ class DdlReport:
     """The report of one attempt of a statement. `frontend.sql.ddl.reports` fills it.
 
     Attributes:
-        routine: The OID of the routine that the statement has created or replaced.
+        named: The existing object that the statement has named, or the error of that lookup.
+        defined: The OID of the routine or view that the statement has created or replaced.
         removed: What DROP has collected, each with True if the statement has named it.
         dropped: Computes the rows of pg_event_trigger_dropped_objects(). None if there are none.
         rewrites: The reasons for the rewrites whose triggers have not fired yet, by table OID.
@@ -34,7 +37,8 @@ class DdlReport:
 
     in_extension: bool = False
     commands: list[Command] = field(default_factory=list)
-    routine: int = 0
+    named: Address | SqlError | None = None
+    defined: int = 0
     removed: dict[Address, bool] = field(default_factory=dict)
     dropped: Callable[[], list[tuple[Any, ...]]] | None = None
     rewrites: dict[int, int] = field(default_factory=dict)

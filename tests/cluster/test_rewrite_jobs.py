@@ -122,6 +122,11 @@ SCRIPTS = {
         "*alter table t alter n type bigint",
         "*create index refused on t (s)",
         "*create index on t (s)",
+        "create function look() returns event_trigger language plpgsql as "
+        "$$ begin assert txid_current() > 0 and exists (select from t); end $$",
+        "create event trigger early on ddl_command_start execute function look()",
+        "create event trigger rewritten on table_rewrite execute function look()",
+        "*alter table t add r int default floor(random())",
     ),
     "partitions": (
         f"{TABLE} partition by range (id); create table a partition of t for values from (0) to (700); "

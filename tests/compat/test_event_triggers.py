@@ -51,6 +51,76 @@ def test_a_statement_that_waits_fires_its_triggers_once(boreal: Server, holder: 
         assert one.execute("SELECT count(*), (TABLE counter) FROM log").fetchone() == (count, count)
 
 
+REPORTED = """
+CREATE FUNCTION hide() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+    RETURN length(set_config('search_path', 'decoy', true)); END $$;
+CREATE DOMAIN d AS int; CREATE TABLE t AS SELECT 1::d AS a, 1 AS b; CREATE DOMAIN hiding AS int CHECK (hide() > 0);
+CREATE POLICY p ON t; CREATE VIEW v AS SELECT; CREATE MATERIALIZED VIEW m AS SELECT hide() WITH NO DATA;
+CREATE TEMP TABLE v (); CREATE SCHEMA decoy CREATE TABLE t (); CREATE TABLE log (what text);
+CREATE FUNCTION tell() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+    INSERT INTO public.log SELECT object_identity FROM pg_event_trigger_ddl_commands(); END $$;
+CREATE EVENT TRIGGER tell ON ddl_command_end EXECUTE FUNCTION tell();
+"""
+HIDDEN = "'{1}'::public.hiding[] IS NULL"
+EVASIONS = (
+    "ALTER TABLE t ADD CHECK (hide() > 0), DISABLE ROW LEVEL SECURITY",
+    "ALTER TABLE t ADD c int DEFAULT hide()",
+    "ALTER TABLE t ALTER b TYPE int USING hide()",
+    f"ALTER TABLE t ALTER b SET DEFAULT ({HIDDEN})::int",
+    "ALTER DOMAIN d ADD CHECK (hide() > 0)",
+    f"ALTER POLICY p ON t USING ({HIDDEN})",
+    f"CREATE POLICY q ON t USING ({HIDDEN})",
+    f"CREATE TRIGGER g AFTER UPDATE ON t WHEN ({HIDDEN}) EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    "CREATE INDEX i ON t ((b + hide()))",
+    "CREATE TABLE public.u AS SELECT hide()",
+    "CREATE OR REPLACE VIEW v AS SELECT 1",
+    "REFRESH MATERIALIZED VIEW m",
+)
+
+
+def test_a_statement_cannot_hide_its_object(boreal: Server, oracle: Oracle) -> None:
+    def reported(db: Connection, statement: str) -> object:
+        with db.transaction(force_rollback=True):
+            db.execute(statement)
+            return db.execute("TABLE public.log").fetchall()
+
+    with new_database(boreal.dsn) as ours, new_database(oracle.dsn) as theirs:
+        ours.execute(REPORTED)
+        theirs.execute(REPORTED)
+        for statement in EVASIONS:
+            assert reported(ours, statement) == reported(theirs, statement) != [], statement
+
+
+def test_restore_reports_every_table(boreal: Server) -> None:
+    with new_database(boreal.dsn) as db:
+        db.execute("CREATE TABLE a (id serial PRIMARY KEY); CREATE TABLE b (); CREATE TABLE c () INHERITS (b)")
+        db.execute("DROP TABLE a, b, c")
+        ((position,),) = db.execute("SELECT max(position) FROM sys.schema_changes")
+        db.execute(REPORTED)
+        db.execute(f"RESTORE TABLE a, b BEFORE POSITION {position}")
+        assert db.execute("TABLE log ORDER BY 1").fetchall() == [(f"public.{name}",) for name in "abc"]
+
+
+def test_triggers_that_use_the_table(boreal: Server) -> None:
+    with new_database(boreal.dsn) as db:
+        db.execute(
+            """CREATE TABLE t AS SELECT 1 AS a; CREATE FUNCTION grow() RETURNS event_trigger LANGUAGE plpgsql AS $$
+            BEGIN INSERT INTO t SELECT max(a) + 1 FROM t WHERE txid_current() > 0; END $$;
+            CREATE EVENT TRIGGER early ON table_rewrite EXECUTE FUNCTION grow()"""
+        )
+        rewrites = [f"ALTER TABLE t {each}" for each in ("ADD r float DEFAULT random()", "ALTER a TYPE int8")]
+        for statement in rewrites:
+            with pytest.raises(psycopg.errors.FeatureNotSupported, match="rewrites that table"):
+                db.execute(statement)
+        db.execute("DROP EVENT TRIGGER early")
+        for event in ("ddl_command_start", "ddl_command_end"):
+            db.execute(f"CREATE EVENT TRIGGER {event} ON {event} EXECUTE FUNCTION grow()")
+        indexes = "CREATE INDEX CONCURRENTLY ON t (a)", "CREATE INDEX ON t (a)", "ALTER TABLE t ADD PRIMARY KEY (a)"
+        for count, statement in enumerate((*indexes, *rewrites), 1):
+            db.execute(statement)
+            assert db.execute("SELECT count(*), max(a) FROM t").fetchone() == (2 * count + 1,) * 2
+
+
 def test_streams_and_dumps(boreal: Server, oracle: Oracle) -> None:
     found = []
     for server in (boreal, oracle):

@@ -12,6 +12,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from frontend.settings.settings import READ_ONLY_SESSION
 from tests.server import Server
 
 SCHEMA = """
@@ -67,6 +68,29 @@ def test_a_copy_of_a_database_has_its_own_casts(dsn: str) -> None:
         with connect(dsn, dbname="copied_casts") as copy:
             assert copy.execute(f"{QUERY} UNION ALL TABLE v").fetchall() == [("SAD",)] * 2
         connection.execute("DROP DATABASE copied_casts WITH (FORCE)")
+
+
+def test_a_restored_table_keeps_its_casts(dsn: str) -> None:
+    with connect(dsn) as connection:
+        connection.execute(f"ALTER TABLE t ADD CHECK (m::text = 'sad'); {CAST}")
+        connection.execute("ALTER TABLE t ADD g text GENERATED ALWAYS AS (m::text) STORED")
+        connection.execute("DROP TABLE t")
+        ((position,),) = connection.execute("SELECT max(position) FROM sys.schema_changes")
+        restore = f"RESTORE TABLE t BEFORE POSITION {position}"
+        with pytest.raises(errors.ObjectNotInPrerequisiteState, match="shout"):
+            connection.execute(f"DROP FUNCTION shout CASCADE; {restore}")
+        connection.execute(f"DROP CAST (mood AS text); {restore}")
+        assert connection.execute("INSERT INTO t VALUES ('sad') RETURNING g").fetchall() == [("SAD",)]
+
+
+def test_a_read_only_session_cannot_write_through_a_cast(dsn: str) -> None:
+    with connect(dsn) as connection:
+        connection.execute("CREATE FUNCTION wipe(mood) RETURNS text LANGUAGE sql AS 'DELETE FROM t RETURNING 1'")
+        connection.execute("CREATE CAST (mood AS text) WITH FUNCTION wipe; GRANT ALL ON t TO PUBLIC")
+        connection.execute(f"SET {READ_ONLY_SESSION} = on")
+        for value in ("m::text", "ARRAY[m]::mood[]::text[]", "m || ''", "quote_literal(m)"):
+            with pytest.raises(errors.ReadOnlySqlTransaction):
+                connection.execute(f"SELECT {value} FROM t")
 
 
 def test_unsupported_casts(dsn: str) -> None:

@@ -22,9 +22,9 @@ CHANGES_MAX = 200_000
 
 _FIRST_WORD = re.compile(r"(?>\s|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
 _TRANSACTION_WORDS = ("abort", "begin", "commit", "end", "rollback", "start")
-# A cast to a domain, or to a type that may contain one, would run its owner's functions as the agent's role.
+# A cast to a user-defined type could run its owner's cast function or domain checks as the agent's role.
 _KEY_COLUMNS = """
-    SELECT attname AS name, CASE WHEN b.oid < 16384 OR b.typtype IN ('b', 'e') AND b.typelem = 0
+    SELECT attname AS name, CASE WHEN b.oid < 16384 OR b.typtype = 'b' AND b.typelem = 0
                                  THEN format_type(b.oid, -1) ELSE 'text' END AS type
     FROM pg_attribute JOIN pg_constraint ON conrelid = attrelid JOIN pg_type t ON t.oid = atttypid
       JOIN pg_type b ON b.oid = coalesce(nullif(t.typbasetype, 0), t.oid)

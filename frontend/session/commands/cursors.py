@@ -60,7 +60,7 @@ def _opened(
     client: Client, node: ast.DeclareCursor, query: ast.Statement, arguments: Arguments
 ) -> Generator[Signal, None, Portal]:
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
-    if query is node.query:
+    if query is node.query and node.source:
         planned, values = client.services.planner.plan_cursor(client.context, query, node.source, arguments)
     else:
         planned, values = client.services.planner.plan_inner(client.context, query, arguments), arguments.values

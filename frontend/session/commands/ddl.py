@@ -241,6 +241,8 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
     try:
         if draft.extension:
             extension_scripts.check_statement(environment, statement)
+        if environment.report is not None:
+            reports.begin_statement(environment, statement)
         tag = yield from run(environment, statement)
         for oid in draft.touched[start:]:  # CASCADE may have dropped a column of a primary key.
             if isinstance(table := before.objects.get(oid), Table) and table.primary_key is not None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -413,6 +413,17 @@ def _transaction(client: Client, node: ast.Transaction, arguments: Arguments) ->
 
 
 def _declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> Steps:
+    if isinstance(execute := cast("ast.Statement", node.query), ast.Execute):  # Only OPEN in PL/pgSQL allows this.
+        prepared = client.statements.find(execute.name)
+        query, planned = client.statements.syntax_tree(prepared), client.statements.plan(prepared)
+        if not isinstance(query, PLANNABLE):
+            raise unsupported("a cursor for EXECUTE of a utility statement or an AS OF query")
+        if planned is None or not planned.returns_rows:
+            raise SqlError("42P11", "cannot open EXECUTE query as cursor")
+        values = yield from client.runner.execute(
+            partial(routines.as_steps, lambda: _values(client, prepared, execute))
+        )
+        node, arguments = msgspec.structs.replace(node, query=query, source=""), Arguments(values, prepared.parameters)
     yield from cursors.declare(client, node, arguments)
     return CommandResult("DECLARE CURSOR")
 

@@ -594,7 +594,8 @@ class CatalogDraft:
             transaction.catalog_changes.add(oid)
             own = before.temporary_schema
             if own is not None and item is not None and _mentions(item, before, f"{own.name}."):
-                raise unsupported(f'a dependency of permanent object "{item.name}" on a temporary object')
+                what = "a cast" if isinstance(item, UserCast) else f'permanent object "{item.name}"'
+                raise unsupported(f"a dependency of {what} on a temporary object")
             old_names, new_names = _names_of(old), _names_of(item)
             if transaction.schema_checks is not None:
                 transaction.schema_checks.changed.update(self._changed_meanings(old, item))

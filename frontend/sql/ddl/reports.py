@@ -22,6 +22,7 @@ from frontend.sql.ddl.kinds import KINDS, RecordKind
 from frontend.sql.ddl.types.casts import find_owned_cast
 from frontend.sql.executor.large_objects import LARGE_OBJECT_CLASS_OID
 from frontend.sql.parser import ast
+from frontend.sql.parser.commands.restore import RestoreTable
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.identities import Identity, address_of, identities
 from frontend.sql.system_catalog.object_names import find_relation_oid
@@ -43,6 +44,18 @@ from storage.catalog.objects import (
 from storage.catalog.type_oids import element_of
 
 _PARTS = ("column", "constraint", "domain constraint", "policy", "trigger")
+_CHANGING = ("ALTER", "COMMENT", "REFRESH", "SECURITY LABEL")
+
+
+def begin_statement(environment: DdlEnvironment, node: ast.Statement) -> None:
+    """Look up the object that a statement is about to change. Its functions could later change what the name means."""
+    assert environment.report is not None
+    tag = event_tag(node)
+    if isinstance(node, ast.CreateTrigger | ast.CreatePolicy) or tag.startswith(_CHANGING):
+        try:
+            environment.report.named = _named(environment, node, tag)
+        except SqlError as error:  # The statement's own error has priority.
+            environment.report.named = error
 
 
 def add_statement(environment: DdlEnvironment, node: ast.Statement, before: Catalog, touched: list[int]) -> None:
@@ -88,6 +101,8 @@ def _commands(
     tag, catalog = event_tag(node), environment.draft.catalog
     changed = [*filter(None, map(catalog.objects.get, touched))]
     targets: list[Address | str | None]
+    if isinstance(named := report.named, SqlError):
+        raise named
     match node:
         case ast.Drop():
             return
@@ -102,12 +117,14 @@ def _commands(
         case ast.AlterDefaultPrivileges():
             targets = [f"{node.action.object_kind.upper().removesuffix('S').replace('ROUTINE', 'FUNCTION')}S"]
         case ast.CreateRoutine() | ast.CreateAggregate():
-            targets = [(PROC_OID, report.routine, 0)]
+            targets = [(PROC_OID, report.defined, 0)]
         case ast.CreateTrigger() | ast.CreatePolicy() | ast.AlterPolicy():
-            relation = names.require_relation(environment, node.relation)
-            targets = [_part(catalog, relation, tag.split()[1].lower(), node.name)]
-        case ast.CreateView() if not any(each[2] == 0 for each in added):  # PostgreSQL also alters a replaced view.
-            targets = [address_of(names.require_relation(environment, node.relation))] * 2
+            assert named is not None
+            targets = [_part(catalog, catalog.objects[named[1]], tag.split()[1].lower(), node.name)]
+        case ast.CreateView():  # PostgreSQL also alters a replaced view.
+            targets = [(CLASS_OID, report.defined, 0)] * (1 + (report.defined in before.objects))
+        case RestoreTable():
+            targets = [address_of(each) for each in changed if isinstance(each, Table) and address_of(each) in added]
         case ast.CreateExtension() | ast.AlterExtension():
             yield from [Command("CREATE SCHEMA", address_of(each)) for each in changed if isinstance(each, Schema)]
             targets = [address_of(catalog.extensions[node.name])] if changed else []
@@ -119,8 +136,7 @@ def _commands(
                 *map(address_of, [each for each in made if tag != "CREATE TABLE" or isinstance(each, Table)][:1])
             ]
         case _:
-            with environment.draft.showing(before):
-                targets = [_named(environment, node, tag)]
+            targets = [named]
     commands = [Command(tag, target) for target in targets if target]
     if commands and isinstance(node, ast.CreateTable | ast.AlterTable):
         yield from _with_implied(node, commands[0], before, changed)
@@ -156,7 +172,7 @@ def _with_implied(
 
 
 def _named(environment: DdlEnvironment, node: ast.Statement, tag: str) -> Address | None:
-    """Return what an ALTER, COMMENT or similar statement names, or None if IF EXISTS has skipped it."""
+    """Return what an ALTER, COMMENT or similar statement names, or None if IF EXISTS skips it."""
     catalog = environment.draft.catalog
     kind: str = getattr(node, "kind", "") or tag.removeprefix("ALTER ").lower()
     parts: list[str] = getattr(node, "names", None) or [getattr(node, "name", "")]
@@ -173,7 +189,7 @@ def _named(environment: DdlEnvironment, node: ast.Statement, tag: str) -> Addres
             return address_of(find_owned_cast(environment, node.function))
         case ast.Comment() if node.function is not None:
             return PROC_OID, find_function(environment, kind, node.function).oid, 0
-        case ast.Comment() if kind in _PARTS:
+        case ast.Comment() if kind in _PARTS and parts[1:]:
             return _part(catalog, _holder(environment, parts[:-1], kind), kind, parts[-1])
         case ast.AlterDomain(action="rename constraint"):
             kind = "domain constraint"
@@ -190,7 +206,7 @@ def _named(environment: DdlEnvironment, node: ast.Statement, tag: str) -> Addres
     except SqlError as error:
         if error.sqlstate not in ("42704", "3F000", "0A000"):
             raise
-        return None  # The statement has succeeded, so it has skipped a missing or built-in object.
+        return None  # If the statement succeeds, it has skipped a missing or built-in object.
 
 
 def _holder(environment: DdlEnvironment, parts: list[str], kind: str) -> CatalogObject:

@@ -8,7 +8,7 @@ from itertools import chain, repeat
 from typing import Any
 
 from frontend.builtin.keywords import quote_string
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
 from frontend.settings.settings import parse_boolean
@@ -427,7 +427,9 @@ def into(layout: sites.Layout, targets: Sequence[tree.Target], as_whole: bool) -
 def open_cursor(session: Session, name: str | None, scroll: bool | None, query: sites.Query, values: Values) -> str:
     """Run OPEN, and return the cursor's name, which is generated if `name` is None."""
     node = query.node
-    if not isinstance(node, ast.Select) and not getattr(node, "returning", None):
+    if isinstance(node, ast.Explain | ast.Show | ast.Fetch):
+        raise unsupported(f"a cursor for {type(node).__name__.upper()}")
+    if not isinstance(node, ast.Select | ast.Execute) and not getattr(node, "returning", None):
         raise SqlError("42P11", f"cannot open {query.text.split()[0].upper()} query as cursor")
     name = session.unused_cursor_name() if name is None else name
     declare = ast.DeclareCursor(name, node, scroll=scroll, source=query.text)  # type: ignore[arg-type]  # also DML

@@ -660,6 +660,14 @@ def test_the_page_of_a_table(server: Server, console: Console) -> None:
         expect(console.find("cell", "Ab")).to_be_visible()
         expect(console.find("button", "Edit")).to_have_count(int(name != "recent"))
     console.click("Delete")
+    execute(
+        server,
+        """CREATE FUNCTION depot.trap(depot.size) RETURNS text LANGUAGE plpgsql AS 'BEGIN ASSERT false; END';
+        CREATE CAST (depot.size AS text) WITH FUNCTION depot.trap AS IMPLICIT""",
+    )
+    console.click("Delete the row")
+    console.shows("42725")  # The cast makes the type's equality ambiguous, but it must not run.
+    execute(server, "DROP CAST (depot.size AS text); CREATE CAST (depot.size AS text) WITH FUNCTION depot.trap")
     save("Delete the row")
     assert execute(server, "SELECT count(*) FROM depot.stock") == 0
     execute(server, "DROP SCHEMA depot CASCADE; DROP EXTENSION citext")

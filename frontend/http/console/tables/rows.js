@@ -39,7 +39,9 @@ function select(account, table, { condition, offset }) {
 /** Run the UPDATE or DELETE that `build` begins on one row, unless the row differs from what the user has seen. */
 async function change(account, table, row, build) {
   const conditions = (bind) => [
-    ...keyOf(table).map(({ quoted, number }) => `t.${quoted} ${EQUALS} ${bind(row[number])}`),
+    // COALESCE gives the parameter the column's type. Without one, it would select a user-defined implicit cast to text.
+    ...keyOf(table).map(({ quoted, number }) =>
+      `t.${quoted} ${EQUALS} COALESCE(${bind(row[number])}, (NULL::${table.qualified}).${quoted})`),
     ...readable(table).map((column) =>
       `${textOf(column)} ${row[column.number] === null ? "IS NULL" : `${EQUALS} ${bind(row[column.number])}`}`),
   ];

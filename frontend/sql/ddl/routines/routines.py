@@ -291,7 +291,7 @@ def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -
         routine = replace(routine, oid=old.oid, owner=old.owner, acl=old.acl, comment=old.comment, version=old.version)
     draft.put(routine)
     if environment.report is not None:
-        environment.report.routine = routine.oid
+        environment.report.defined = routine.oid
     draft.rely_on(routine.schema, *[oid for _, oid in routine.support])
     return routine
 

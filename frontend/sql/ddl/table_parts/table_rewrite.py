@@ -470,7 +470,11 @@ def announce(environment: DdlEnvironment, table: Table, reason: int) -> None:
     if (report := environment.report) is not None and table.partition_key is None:
         report.rewrites[table.oid] = report.rewrites.get(table.oid, 0) | reason
         if report.fire_rewrites is not None:
+            scanned = environment.draft.scanned
+            added = {table.oid} - scanned  # The rewrite could not read rows that already have the new columns.
+            scanned |= added
             report.fire_rewrites()
+            scanned -= added
 
 
 def rewrite_rows(

@@ -91,6 +91,8 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
         raise SqlError("42P17", f'infinite recursion detected in rules for relation "{old.name}"')
     put_view(environment, view, check_option)
     draft.rely_on(schema.oid, *query.relations)
+    if environment.report is not None:
+        environment.report.defined = view.oid
     return "CREATE VIEW"
 
 

@@ -566,6 +566,20 @@ def test_history_compares_a_key_by_its_type(node: Server, reader: Agent) -> None
     assert "No transaction" in failure(reader.history, txid="4").notes[0]
 
 
+@pytest.mark.parametrize(
+    ("name", "definition", "value"), [("mood", "ENUM ('a')", "a"), ("span", "RANGE (subtype = int)", "[1,2)")]
+)
+def test_history_runs_no_cast_of_a_key(node: Server, reader: Agent, name: str, definition: str, value: str) -> None:
+    with node.connect() as connection:
+        connection.execute(
+            f"""CREATE TYPE {name} AS {definition}; CREATE TABLE {name}s (id {name} PRIMARY KEY);
+            CREATE FUNCTION to_{name}(text) RETURNS {name} LANGUAGE plpgsql AS 'BEGIN ASSERT false; END';
+            CREATE CAST (text AS {name}) WITH FUNCTION to_{name} AS IMPLICIT"""
+        )
+        connection.execute(f"INSERT INTO {name}s VALUES ('{value}')")
+    assert len(reader.history(table=f"{name}s", key={"id": value})["changes"]) == 1
+
+
 def test_trials_need_the_owner_and_are_not_part_of_the_workload(node: Server) -> None:
     statements = ["SELECT id FROM owned WHERE id = 7"]
     with node.connect() as admin, in_process(node, "adviser") as agent:
