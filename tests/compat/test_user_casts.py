@@ -86,8 +86,8 @@ def test_a_restored_table_keeps_its_casts(dsn: str) -> None:
 def test_a_read_only_session_cannot_write_through_a_cast(dsn: str) -> None:
     with connect(dsn) as connection:
         connection.execute("CREATE FUNCTION wipe(mood) RETURNS text LANGUAGE sql AS 'DELETE FROM t RETURNING 1'")
-        connection.execute("CREATE CAST (mood AS text) WITH FUNCTION wipe; GRANT ALL ON t TO PUBLIC")
-        connection.execute(f"SET {READ_ONLY_SESSION} = on")
+        connection.execute("CREATE CAST (mood AS text) WITH FUNCTION wipe")
+    with connect(dsn, options=f"-c {READ_ONLY_SESSION}=on") as connection:
         for value in ("m::text", "ARRAY[m]::mood[]::text[]", "m || ''", "quote_literal(m)"):
             with pytest.raises(errors.ReadOnlySqlTransaction):
                 connection.execute(f"SELECT {value} FROM t")

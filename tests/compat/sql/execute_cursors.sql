@@ -1,7 +1,7 @@
 -- PL/pgSQL opens cursors for prepared statements, as pgTAP's results_eq does.
 CREATE TABLE t AS SELECT generate_series(1, 3) AS a;
 CREATE FUNCTION fetched(query text) RETURNS SETOF text LANGUAGE plpgsql AS $$ DECLARE c refcursor; r record; BEGIN
-    OPEN c FOR EXECUTE query; LOOP FETCH c INTO r; EXIT WHEN NOT FOUND; RETURN NEXT r; END LOOP; CLOSE c; END $$;
+    OPEN c FOR EXECUTE query; LOOP FETCH c INTO r; EXIT WHEN NOT FOUND; RETURN NEXT r::text; END LOOP; CLOSE c; END $$;
 PREPARE plain AS SELECT 1, 'one';
 PREPARE above (int) AS SELECT a, 7 FROM t WHERE a > $1 ORDER BY a;
 PREPARE writes AS INSERT INTO t VALUES ($1) RETURNING a;
