@@ -72,6 +72,7 @@ class SessionRow(msgspec.Struct, array_like=True):
     server_address: str | None = None
     server_port: int | None = None
     principal: str | None = None  # The ARN of the signer of the session's IAM token
+    xid: int | None = None  # The low 32 bits of the transaction's ID, if it has asked for one
 
 
 class WebhookRow(NamedTuple):

@@ -207,7 +207,7 @@ def _choice(value: str, definition: Definition) -> str:
     for candidate in definition.values:
         if candidate.lower() == lowered:
             return candidate
-    hint = f"Available values: {', '.join(definition.values)}."
+    hint = f"Available values: {', '.join(filter(None, definition.values))}."
     name = definition.name.lower()
     in_postgresql = (postgresql_setting_row(name) or {}).get("enumvals") or ()
     if lowered in in_postgresql or name.startswith("lc_") or (name.endswith("_messages") and lowered in _ALIASES):

@@ -131,7 +131,7 @@ def _shortened(node: NodeActivity) -> NodeActivity:
 
 def session_row(client: Client, *, is_asking: bool) -> SessionRow:
     """Describe a session. `is_asking` means that its own statement wants the row."""
-    startup = client.connection.startup
+    startup, entry = client.connection.startup, client.block.commit.registration
     busy = is_asking or client.tasks.running or client.sender is not None
     state = (
         "active"
@@ -161,6 +161,7 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         startup.server_address,
         startup.server_port,
         startup.principal,
+        entry.txid & 0xFFFFFFFF if entry is not None and entry.txid and not entry.has_ended else None,
     )
 
 

@@ -56,7 +56,7 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
             None if role is None else role.name, session.application_name,
         )  # fmt: skip
         if not sees_session_of(context, session.role):
-            yield (*who, *[None] * 13, "<insufficient privilege>", None)
+            yield (*who, *[None] * 10, session.xid, None, None, "<insufficient privilege>", None)
             continue
         wait: tuple[str | None, str | None] = (None, None)
         if session.state != "active":
@@ -72,8 +72,8 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
         backend = "walsender" if session.is_sender else "client backend"
         yield (
             *who, peer_address(session.client_address), None, session.client_port, session.backend_start,
-            session.transaction_start, session.query_start, session.state_change, *wait, session.state, None, None,
-            None, session.query, backend,
+            session.transaction_start, session.query_start, session.state_change, *wait, session.state, session.xid,
+            None, None, session.query, backend,
         )  # fmt: skip
 
 

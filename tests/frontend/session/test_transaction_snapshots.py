@@ -74,6 +74,8 @@ def test_an_open_transaction_holds_back_xmin(
     own, later = value(writer, "SELECT txid_current()"), value(reader, f"{INSERT} RETURNING tx")
     assert value(reader, "SELECT ARRAY(SELECT txid_snapshot_xip(txid_current_snapshot()))") == [own]
     assert value(reader, f"SELECT {XMIN}") == own < later
+    oldest = "SELECT pid FROM pg_stat_activity WHERE backend_xid = pg_snapshot_xmin(pg_current_snapshot())::xid"
+    assert value(reader, oldest) == writer.info.backend_pid
     writer.execute(end)
     polled = reader.execute(f"SELECT tx, id FROM outbox WHERE tx < {XMIN} ORDER BY tx").fetchall()
     assert polled == [(own, 1)] * (end == "COMMIT") + [(later, 2)]

@@ -21,13 +21,14 @@ from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import is_key
 from frontend.sql.binder.column_names import label
 from frontend.sql.binder.definitions import range_name, replace_node
-from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import has_changing_text
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
+from frontend.sql.plan.walk import expressions_of
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog.object_ddl import qualified_name
 from frontend.types import oids
@@ -232,6 +233,9 @@ def replace_shorthand(tree: ast.Node, binding: StatementBinding) -> None:
         return _cast(literal, oid, types) if is_user_type(oid) else literal
 
     labels = [(node, label(node.expression, {})) for node in nodes if isinstance(node, ast.Target) and not node.alias]
+    if binding.spelling.casts:
+        _write_user_casts(nodes, binding.spelling, types)
+        nodes = list(ast.nodes(tree))
     casts = {id(node.operand): [node] for node in nodes if isinstance(node, ast.Cast)}  # The usual parent.
     for node in nodes:
         if isinstance(node, ast.Constant) and node.position in binding.spelling.literals:
@@ -263,6 +267,21 @@ def replace_shorthand(tree: ast.Node, binding: StatementBinding) -> None:
     for target, name in labels:
         if label(target.expression, {}) != name:
             target.alias = name
+
+
+def _write_user_casts(nodes: list[ast.Node], spelling: ResolvedShorthand, types: Types) -> None:
+    """Make the user-defined casts of operands explicit, because other casts may be implicit when a dump is restored."""
+    bound = [(node, spelling.values[id(node)][2]) for node in nodes if id(node) in spelling.values]
+    written = {id(value): node for node, value in reversed(bound)}
+    for parent, value in bound:
+        for cast in (
+            expressions_of(value) if isinstance(value, logical.Call | logical.Coalesce | logical.MinMax) else ()
+        ):
+            if isinstance(cast, logical.Cast) and cast.implicit and cast.path.is_defined:
+                with suppress(_NotPrinted):
+                    operand = written.pop(id(_operand_of(cast)), None)
+                    if isinstance(operand, ast.Expression) and not _may_truncate(types, cast.type):
+                        replace_node(list(ast.nodes(parent)), operand, _cast(operand, cast.type, types))
 
 
 _NAMED_TYPES = frozenset({oids.REGCLASS, oids.REGCONFIG, oids.REGDICTIONARY})
