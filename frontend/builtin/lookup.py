@@ -225,9 +225,21 @@ _USES_LARGE_OBJECTS = re.compile(r"\blo(_\w+|read|write)\(")
 """Matches calls of the functions for large objects, which run like routines."""
 
 
+def _names_user_type(catalog: Catalog, stored: str) -> bool:
+    return any(is_user_type(oid) or catalog.relation_of_type(oid) for oid in used_oids(references_of(stored)))
+
+
+def _may_use_large_objects(catalog: Catalog, stored: str) -> bool:
+    texts = [stored]
+    if _CALLS_INDIRECTLY.search(stored) or _names_user_type(catalog, stored):
+        domains = [item for item in catalog.types if isinstance(item, Domain)]
+        texts += [check.expression or "" for domain in domains for check in domain.constraints]
+    return any(map(_USES_LARGE_OBJECTS.search, texts))
+
+
 def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
     """Return False if a stored definition certainly calls no user-defined routine. This does not parse the text."""
-    if stored is not None and _USES_LARGE_OBJECTS.search(stored):
+    if stored is not None and _may_use_large_objects(catalog, stored):
         return True
     if stored is None or not catalog.has_members(Routine):
         return False
@@ -240,7 +252,7 @@ def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
         return "." in text and any(f".{quote_identifier(each.name)}(" in text for each in catalog.all_members(Routine))
 
     if SEPARATOR in stored:
-        is_cast = any(is_user_type(oid) or catalog.relation_of_type(oid) for oid in used_oids(references_of(stored)))
+        is_cast = _names_user_type(catalog, stored)
     else:
         constructors = [f".{quote_identifier(each.name)}(" for each in catalog.types]
         is_cast = bool(_CAST_TO_USER_TYPE.search(stored)) or any(each in stored for each in constructors)

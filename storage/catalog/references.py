@@ -106,7 +106,8 @@ class ValueReference(_Reference, frozen=True, tag="value"):
     """A literal whose text form has names in it.
 
     Attributes:
-        value: An OID or nested lists of OIDs for the reg* types. Otherwise the stored row of one column, in hex.
+        value: An OID or nested lists of OIDs for the reg* types, unless a lower bound is not 1. Otherwise the stored
+            row of one column, in hex.
     """
 
     type: int

@@ -43,6 +43,8 @@ def run(program: str, *arguments: str, stdin: bytes = b"") -> bytes:
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
     with Server() as server:
+        with server.connect() as connection:
+            connection.execute("CREATE TABLE writable ()")  # Members of pg_write_all_data may then create objects.
         yield server
         assert server.stop() == 0
         assert server.verify()["ok"]
@@ -113,7 +115,7 @@ def test_retry_after_a_lock_wait_restores_descriptors(node: Server) -> None:
 def test_concurrent_removal_leaves_no_orphans(node: Server, statements: tuple[str, str], order: int) -> None:
     with node.connect() as one, node.connect() as two:
         one.execute("SELECT lo_unlink(oid) FROM pg_largeobject_metadata; SELECT lo_create(3)")
-        one.execute("DROP ROLE IF EXISTS leaving; CREATE ROLE leaving")
+        one.execute("DROP ROLE IF EXISTS leaving; CREATE ROLE leaving IN ROLE pg_write_all_data")
         for connection, statement in zip((one, two), statements[::order], strict=True):
             connection.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {statement}")
         one.execute("COMMIT")
@@ -121,9 +123,63 @@ def test_concurrent_removal_leaves_no_orphans(node: Server, statements: tuple[st
             two.execute("COMMIT")
 
 
+@pytest.mark.parametrize("call", ["lo_creat(-1)", "lo_create(0)", "lo_create(7)", "lo_from_bytea(0, 'x')"])
+def test_a_role_that_cannot_write_cannot_fill_the_disk(node: Server, call: str) -> None:
+    with node.connect() as connection:
+        connection.execute("SET ROLE pg_read_all_data")
+        with pytest.raises(errors.InsufficientPrivilege, match="create a large object"):
+            connection.execute(f"SELECT {call}")
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT lo_put({}, 9000, 'x')",
+        "SELECT lowrite(lo_open({}, 131072), 'x')",
+        "SELECT lo_truncate(lo_open({}, 131072), 0)",
+        "SELECT lo_unlink({})",
+        "COMMENT ON LARGE OBJECT {} IS 'x'",
+        "GRANT ALL ON LARGE OBJECT {} TO PUBLIC",
+        "ALTER LARGE OBJECT {} OWNER TO pg_read_all_stats",
+    ],
+)
+def test_an_old_snapshot_does_not_let_a_former_owner_write(node: Server, statement: str) -> None:
+    with node.connect() as admin, node.connect() as former:
+        oid = value(admin, "SELECT lo_from_bytea(0, 'kept')")
+        admin.execute(f"ALTER LARGE OBJECT {oid} OWNER TO pg_monitor")
+        former.execute("SET SESSION AUTHORIZATION pg_monitor")
+        former.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT lo_get({oid})")
+        admin.execute(f"ALTER LARGE OBJECT {oid} OWNER TO postgres")
+        with pytest.raises(errors.SerializationFailure):
+            former.execute(f"{statement.format(oid)}; COMMIT")
+
+
+def test_verify_skips_constraints_that_reach_large_objects() -> None:
+    checks = "lo_get(o) > ''", "(o).lo_get > ''", "o::bytea > ''", "o::filled > 0", "ARRAY[o]::filled[] <> '{}'"
+    with Server() as server:
+        with server.connect() as connection:
+            connection.execute(f"""
+                CREATE DOMAIN filled AS oid CHECK (lo_get(VALUE) > '');
+                CREATE DOMAIN indirect AS oid CHECK (VALUE::filled > 0);
+                CREATE CAST (oid AS bytea) WITH FUNCTION lo_get(oid);
+                CREATE TABLE t (o oid, i indirect, {", ".join([f"CHECK ({each})" for each in checks])});
+                SELECT lo_from_bytea(1, 'x'); INSERT INTO t VALUES (1, 1)""")
+        assert server.stop() == 0
+        assert server.verify()["violations"] == []
+
+
+def test_function_calls_are_counted_as_statements(node: Server) -> None:
+    with closing(psycopg2.connect(node.dsn)) as connection, connection.cursor() as cursor:
+        cursor.execute("CREATE EXTENSION pg_stat_statements; SET pg_stat_statements.track = top")
+        connection.lobject(0, "wb").write(b"x")
+        cursor.execute("SELECT calls FROM pg_stat_statements WHERE query LIKE 'SELECT pg_catalog.lowrite%'")
+        assert cursor.fetchall() == [(1,)]
+
+
 def test_only_the_owner_reads_the_past(node: Server) -> None:
     with node.connect() as connection:
-        connection.execute("CREATE ROLE author; CREATE ROLE reader; SET ROLE author; SELECT lo_from_bytea(5, 'old')")
+        connection.execute("CREATE ROLE author IN ROLE pg_write_all_data; CREATE ROLE reader")
+        connection.execute("SET ROLE author; SELECT lo_from_bytea(5, 'old')")
         connection.execute("GRANT SELECT ON LARGE OBJECT 5 TO reader")
         begin = f"BEGIN AS OF SYSTEM TIME '{value(connection, 'SELECT clock_timestamp()::text')}'"
         connection.execute("SELECT lo_put(5, 0, 'new')")

@@ -546,6 +546,8 @@ class Session(Client):
 
     def function_call(self, call: messages.FunctionCall) -> None:
         """Handle a FunctionCall message."""
+        if self.timer is not None:
+            self.timer.begin()
         self.replies.release()
         self.state_changed_us = postgres_now()
         self.tasks.start(function_call.run(self, call))

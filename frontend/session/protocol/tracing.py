@@ -25,6 +25,7 @@ from frontend.sql.parser.redaction import TEXT_CHARACTERS_MAX
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
     from frontend.services.node_state import Services
+    from frontend.wire.codec.messages import FunctionCall
     from frontend.wire.session_contract import Connection
     from storage.waiting import Pending
 
@@ -113,6 +114,11 @@ class TracedSession(Session):
         """Trace a Query message as one statement."""
         self._trace_of(sql, runs=True)
         super().query(sql)
+
+    def function_call(self, call: FunctionCall) -> None:
+        """Trace a FunctionCall message as one statement."""
+        self._trace_of(f"fastpath function call {call.oid}", runs=True)
+        super().function_call(call)
 
     def parse(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
         """Begin a trace, which is dropped unless the statement runs or fails in the same batch."""

@@ -288,7 +288,10 @@ class SessionInformation:
 
     def reader(self) -> Transaction:
         """Return the transaction from which system catalogs read stored rows."""
-        return self._client.block.transaction or self._client.block.reader()
+        block = self._client.block
+        if block.is_reader_waiting:  # `block.reader` would advance the snapshot in the middle of the statement.
+            return self._client.runner.state.transaction
+        return block.transaction or block.reader()
 
     def emit_message(self, is_transactional: bool, prefix: str, content: bytes) -> Steps[int]:
         """Write a logical decoding message (pg_logical_emit_message), and return the journal's end LSN.

@@ -230,7 +230,15 @@ class InsertBinding:
                 message = "generated columns are not supported in COPY FROM WHERE conditions"
                 raise SqlError("42P10", message, detail=f'Column "{column.name}" is a generated column.')
         row = logical.Values(columns=(*filter(None, columns),), rows=((*filter(None, values),),))
-        source = logical.Filter(columns=row.columns, input=row, condition=condition)
+        # Even a constant condition must not skip the defaults. No optimization looks through an OFFSET.
+        tested = (*row.columns, query.new_column("", condition))
+        source: logical.Plan = logical.Project(
+            columns=tested, input=row, expressions=(*map(reference, row.columns), condition)
+        )
+        source = logical.Limit(
+            columns=tested, input=source, count=None, offset=logical.Constant(type=oids.INT8, value=0)
+        )
+        source = logical.Filter(columns=tested, input=source, condition=reference(tested[-1]))
         return source, tuple([reference(column) if column else None for column in columns])
 
     def plan(self) -> logical.Plan:

@@ -40,6 +40,7 @@ from storage.catalog.references import (
     references_of,
     written_text,
 )
+from storage.encoding.arrays import ShiftedArray
 from storage.encoding.rows import row_encoder
 
 OBJECT_TYPES = frozenset(
@@ -296,9 +297,9 @@ class Recording(StatementBinding):
 
     def _value(self, position: int, type_oid: int, value: Any) -> Iterator[Reference]:
         member = self.types.base(self.types.element(type_oid) or type_oid)[0]
-        if member in OBJECT_TYPES:
+        if member in OBJECT_TYPES and not isinstance(value, ShiftedArray):
             yield ValueReference(position, type_oid, value)
-        elif type_oids.is_user_type(member) and type_oids.number_of(member):
+        elif member in OBJECT_TYPES or (type_oids.is_user_type(member) and type_oids.number_of(member)):
             encoded = row_encoder((value_column(self.catalog, type_oid),))([value])
             yield ValueReference(position, type_oid, encoded.hex())
 

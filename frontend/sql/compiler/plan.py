@@ -46,6 +46,7 @@ from frontend.sql.plan.hashing import hashable, is_plain_equality
 from frontend.sql.plan.physical import AccessPath, ColumnarScan, HashJoin, HashLookup, NestedLoop, OneTimeFilter
 from frontend.sql.plan.walk import conjuncts, reference_types
 from frontend.types.registry import hash_key, type_by_oid
+from storage.encoding.arrays import ShiftedArray
 from storage.optimizations import ENABLED
 from storage.waiting import WouldBlock, require_waiting
 
@@ -255,7 +256,7 @@ def _make_repeatable(function: Function, *, is_volatile: bool) -> None:
 LARGE_LENGTH = 16 << 10
 """A row with a computed value longer than this ends its batch, which limits a batch to a few megabytes plus one row."""
 
-_MADE_LARGE = (str, bytes, list)
+_MADE_LARGE = (str, bytes, list, ShiftedArray)
 
 
 def _end_batch_after_large(function: Function, columns: tuple[logical.Column, ...], scope: Scope) -> None:

@@ -259,7 +259,7 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
     reading = (
         f"{module.bind(VirtualScanRequest, 'VirtualScanRequest')}(({''.join(conditions)}), "
         f"{module.bind(wanted, 'wanted')}, "
-        f"{node.path.reverse})"
+        f"{node.path.reverse}, {pipe.reader()})"
     )
     batch = module.fresh("c")
     with function.block(f"for {batch} in {relation}.batches({function.need('context')}, {reading}):"):

@@ -34,11 +34,13 @@ class VirtualScanRequest(NamedTuple):
     Attributes:
         columns: Indexes of the columns that the statement uses. The values of other columns are ignored.
         is_reversed: True to return the rows in the reverse of the relation's natural order.
+        reader: The `frontend.transaction.visibility.Reader` of what the statement sees, or None outside a plan.
     """
 
     conditions: Sequence[Condition]
     columns: frozenset[int]
     is_reversed: bool
+    reader: Any = None
 
 
 class VirtualRelation(Protocol):

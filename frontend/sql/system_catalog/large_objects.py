@@ -13,11 +13,12 @@ from frontend.sql.plan.virtual_relations import VirtualScanRequest
 from frontend.sql.system_catalog.dependencies import on_roles
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Row, batches_of, stored_rows_of
+from frontend.transaction.visibility import Reader
 
 
-def large_objects(context: Context) -> LargeObjects:
-    """Return the large objects that the session's transaction sees now."""
-    return LargeObjects(context.system.reader(), context.catalog.database_oid)
+def large_objects(context: Context, reader: Reader | None = None) -> LargeObjects:
+    """Return the large objects that `reader` sees, or else those that the session's transaction sees now."""
+    return LargeObjects(reader or context.system.reader(), context.catalog.database_oid)
 
 
 def _ranges(request: VirtualScanRequest) -> list[range]:
@@ -37,7 +38,7 @@ def _batched(rows: Iterator[Row]) -> Iterator[list[Row]]:
 
 @batches_of("pg_catalog", "pg_largeobject_metadata", conditioned=("oid",))
 def _pg_largeobject_metadata(context: Context, request: VirtualScanRequest) -> Iterator[list[Row]]:
-    objects = large_objects(context)
+    objects = large_objects(context, request.reader)
     found = (item for oids in _ranges(request) for item in objects.objects(oids))
     return _batched((item.oid, item.owner, acl_texts(context.catalog, item.acl)) for item in found)
 
@@ -46,7 +47,7 @@ def _pg_largeobject_metadata(context: Context, request: VirtualScanRequest) -> I
 def _pg_largeobject(context: Context, request: VirtualScanRequest) -> Iterator[list[Row]]:
     if context.reads_history and not context.principal.reads_all_history:
         raise history_denied("table", "pg_largeobject")
-    objects = large_objects(context)
+    objects = large_objects(context, request.reader)
     return _batched(page for oids in _ranges(request) for page in objects.pages(oids))
 
 

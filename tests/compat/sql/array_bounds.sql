@@ -83,6 +83,11 @@ CREATE TRIGGER same BEFORE UPDATE ON child FOR EACH ROW EXECUTE FUNCTION suppres
 UPDATE child SET a = '[0:1]={1,2}';
 REFRESH MATERIALIZED VIEW CONCURRENTLY m;
 SELECT *, pg_get_viewdef('v') FROM m;
+CREATE DOMAIN relation AS regclass;
+CREATE VIEW named AS SELECT '[0:0]={d}'::regclass[] AS c, '[2:2][0:0]={{mood}}'::regtype[] AS t, '[0:0]={d}'::relation[] AS r,
+  '[0:0]={now}'::regproc[] AS p, '[0:0]={public}'::regnamespace[] AS n, '[0:0]={simple}'::regconfig[] AS f;
+ALTER TABLE d RENAME TO renamed;
+SELECT named::text FROM named;
 -- Routines
 CREATE FUNCTION filled(given int[] DEFAULT '[0:1][5:6]={{1,2},{3,4}}') RETURNS SETOF int[] LANGUAGE plpgsql SECURITY DEFINER AS $$
 DECLARE a int[]; b int[];

@@ -16,6 +16,34 @@ COPY t (a, b) FROM STDIN (FORMAT csv, DEFAULT 'D') WHERE id % 2 = 0 OR b = 'def'
 COPY t (a) FROM STDIN WHERE a IS NULL;
 7
 \.
+COPY t (a) FROM STDIN WHERE false;
+8
+9
+\.
+COPY t (a) FROM STDIN WHERE NULL;
+8
+9
+\.
+COPY t (a) FROM STDIN WHERE now() IS NULL;
+8
+9
+\.
+COPY t (a) FROM STDIN WHERE a > 0 AND false;
+8
+9
+\.
+COPY t (a) FROM STDIN WHERE a > 0 AND current_user = '';
+8
+9
+\.
+COPY t (a) FROM STDIN WHERE a = NULL;
+8
+9
+\.
+COPY t (a) FROM STDIN WHERE true;
+8
+9
+\.
 SELECT *, currval('t_id_seq') FROM t ORDER BY id;
 COPY t (a, b) FROM STDIN WHERE a = 0;
 1	long

@@ -54,6 +54,18 @@ SELECT loread(0, 4), loread(1, 4);
 SET TRANSACTION READ ONLY;
 SELECT lowrite(1, 'x');
 ROLLBACK;
+-- The system catalogs show the objects as of the start of the statement.
+SELECT lo_from_bytea(9004, 'old'), EXISTS (SELECT FROM pg_largeobject_metadata WHERE oid = 9004), EXISTS (SELECT FROM pg_largeobject WHERE loid = 9004);
+BEGIN;
+DECLARE pages CURSOR FOR SELECT data FROM pg_largeobject WHERE loid = 9004;
+DECLARE objects CURSOR FOR SELECT oid FROM pg_largeobject_metadata WHERE oid::text = '9004';
+-- connection two
+SELECT lo_put(9004, 0, 'new');
+-- connection one
+FETCH pages;
+SELECT lo_unlink(9004);
+FETCH objects;
+COMMIT;
 -- Routines, cursors, defaults and rewrites.
 DO $$ DECLARE o oid := lo_creat(-1); d int := lo_open(o, 131072); BEGIN
   PERFORM lowrite(d, 'kept');
@@ -92,7 +104,7 @@ SELECT pg_identify_object(2613, 9001, 0)::text, pg_identify_object(2613, 9999, 0
 ROLLBACK;
 -- Privileges.
 CREATE ROLE lo_owner;
-CREATE ROLE lo_other;
+CREATE ROLE lo_other IN ROLE pg_write_all_data;
 GRANT SELECT ON LARGE OBJECT 9001, 9002 TO lo_other WITH GRANT OPTION;
 GRANT INSERT ON LARGE OBJECT 9001 TO lo_other;
 GRANT ALL ON LARGE OBJECT 9999 TO lo_other;

@@ -99,6 +99,13 @@ def _create(session: Session, oid: int, data: bytes = b"", *, command: str) -> i
     writer, owner = session.writer(command), session.context.role_oid
     if owner not in session.context.authority.objects:
         raise SqlError("42704", f"role {owner} was concurrently dropped")
+    if not session.context.principal.may_grow_journal:
+        raise SqlError(
+            "42501",
+            "permission denied to create a large object",
+            detail="Only roles that may write to this database may create large objects.",
+            hint="Grant the role INSERT, UPDATE or DELETE on a table.",
+        )
     if not oid:
         while writer.find(oid := session.next_oid()):
             pass
