@@ -116,8 +116,8 @@ class TracedSession(Session):
         super().query(sql)
 
     def function_call(self, call: FunctionCall) -> None:
-        """Trace a FunctionCall message as one statement."""
-        self._trace_of(f"fastpath function call {call.oid}", runs=True)
+        """Trace a FunctionCall message as one statement without text."""
+        self._trace_of("", runs=True)
         super().function_call(call)
 
     def parse(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:

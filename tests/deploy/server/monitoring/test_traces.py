@@ -14,6 +14,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import psycopg
+import psycopg2
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
@@ -101,6 +102,16 @@ def test_a_transaction_is_followed_through_its_lock_wait_and_its_commit(server: 
     attributes = {each.key: each.value for each in statement.attributes}
     assert attributes["db.query.text"].string_value == "UPDATE t SET v = $1 WHERE k = …"
     assert attributes["boreal.written_bytes"].int_value > 0
+
+
+def test_a_function_call_has_a_span(server: Server) -> None:
+    trace = Trace()
+    with contextlib.closing(psycopg2.connect(server.dsn)) as session:
+        large = session.lobject(0, "wb")
+        session.cursor().execute(f"TABLE t {trace.comment}")
+        large.write(b"confidential")
+        session.commit()
+    assert [name for name, _ in trace.statements(3)] == ["TABLE", "statement", "COMMIT"]
 
 
 def test_each_execution_has_one_span_on_every_path(server: Server) -> None:
