@@ -18,6 +18,7 @@ PAGE = (Path(__file__).parent.parent.parent / "docs" / "reference" / "compatibil
 REFUSED: dict[str, list[str]] = {
     "`EXPLAIN EXECUTE`": ["PREPARE page_e AS SELECT 1; EXPLAIN EXECUTE page_e"],
     "`EXPLAIN CREATE TABLE AS`": ["EXPLAIN CREATE TABLE page_n AS SELECT 1"],
+    "`xmin` in the RETURNING clause of INSERT and UPDATE": ["INSERT INTO page_t DEFAULT VALUES RETURNING xmin"],
     "Indexes on whole rows": ["CREATE INDEX ON page_t ((page_t.*))"],
     "`WHERE CURRENT OF`": [
         "BEGIN; DECLARE c CURSOR FOR SELECT * FROM page_t; DELETE FROM page_t WHERE CURRENT OF c",
@@ -101,7 +102,7 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1) PARTITION BY LIST (a)",
     ],
     "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
-    "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis"],
+    "Extensions that need compiled code, other than those [listed below](#extensions)": ["CREATE EXTENSION postgis"],
     "`NEW.ctid` and `OLD.ctid` in triggers": [
         "CREATE FUNCTION x() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM NEW.ctid; END'; CREATE TABLE x (a int);"
         "CREATE TRIGGER x AFTER INSERT ON x FOR EACH ROW EXECUTE FUNCTION x(); INSERT INTO x VALUES (1)"
