@@ -45,12 +45,21 @@ def lock_rows(client: Client) -> list[LockRow]:
     """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
     others = ask_region(client, _LOCK_ROWS, 0, among=_nodes_to_ask(client.services))
     services = client.services
-    found = [*_node_rows(services), *[row for rows in others.values() for row in rows]]
+    found = _with_current_ids([*_node_rows(services), *[row for rows in others.values() for row in rows]])
     # LOCK TABLE also has a place in a queue of the cluster, which is all that other regions see of it.
     shown = {(row.process_id, row.relation) for row in found if row.relation}
     return [
         row for row in advisory_rows(services.locks) if not (row.granted and (row.process_id, row.relation) in shown)
     ] + found
+
+
+def _with_current_ids(rows: list[LockRow]) -> list[LockRow]:
+    """Shorten transaction IDs to 32 bits. A lock manager may still have the ID from before SQL asked for one."""
+    held = sorted([(row.transactionid, row.process_id) for row in rows if row.transactionid and row.granted])
+    newest = {process_id: txid for txid, process_id in held}
+    shown = {txid: newest[process_id] & _XID_MASK for txid, process_id in held}
+    renumbered = [row._replace(transactionid=shown[row.transactionid]) for row in rows if row.transactionid]
+    return [row for row in rows if not row.transactionid] + [*dict.fromkeys(renumbered)]
 
 
 def blocking(client: Client, process_id: int) -> list[int]:
@@ -109,7 +118,9 @@ def _sessions(services: Services) -> dict[LockOwner, _Session]:
 def _node_rows(services: Services) -> Iterator[LockRow]:
     sessions = _sessions(services)
     for client in clients_of(services):
-        transaction = client.block.transaction
+        transaction, entry = client.block.transaction, client.block.commit.registration
+        if transaction is not None and entry is not None and entry.txid and not entry.has_ended:
+            yield _transaction(transaction, sessions[transaction], is_granted=True)
         if transaction is None or transaction.lock_manager is None:
             continue
         table = transaction.lock_manager
@@ -146,5 +157,5 @@ def _relation(oid: int, session: _Session, mode: str, *, is_granted: bool) -> Lo
 def _transaction(holder: LockOwner, session: _Session, *, is_granted: bool) -> LockRow:
     """Return the pg_locks row for a lock that `session` holds or awaits on the holder's transaction ID."""
     mode, since = ("ExclusiveLock", None) if is_granted else ("ShareLock", session.waits_since_us)
-    process_id, number = session.process_id, holder.txid & _XID_MASK
+    process_id, number = session.process_id, holder.txid
     return LockRow("transactionid", None, None, None, None, process_id, mode, is_granted, since, transactionid=number)
