@@ -10,7 +10,7 @@ import re
 from frontend.types.integers import saturating_int
 from frontend.types.interface import check_length, invalid_syntax, out_of_range, simple_behavior
 
-_AMOUNT = re.compile(r"\s*+\$?+\s*+([-+(]?+)\s*+\$?+\s*+([\d,]*+)(?:\.((?:,*+\d){0,2}+),*+(\d?+)\d*+)?+", re.ASCII)
+_AMOUNT = re.compile(r"\s*+\$?+\s*+([-+(]?+)\s*+\$?+\s*+([\d,]*+)(?>\.((?>,*+\d){0,2}+),*+(\d?+)\d*+)?+", re.ASCII)
 """Matches a prefix of any text. The groups are the sign, the dollars, the cents and the digit that rounds them."""
 
 

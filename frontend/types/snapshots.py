@@ -11,7 +11,7 @@ from frontend.errors import SqlError
 from frontend.types.interface import check_length, invalid_syntax, simple_behavior
 
 _NUMBER = r"[ \t\n\v\f\r]*+\+?[0-9]{1,100}+"
-_TEXT = re.compile(rf"{_NUMBER}:{_NUMBER}:(?:{_NUMBER}(?:,|\Z))*+")
+_TEXT = re.compile(rf"{_NUMBER}:{_NUMBER}:(?>{_NUMBER}(?:,|\Z))*+")
 _HEADER = struct.Struct(">iQQ")
 _ID_MAX = 2**64 - 1
 

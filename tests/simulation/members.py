@@ -116,6 +116,9 @@ class Operator:
             if leader is not None and leader.replica is not None:
                 if _is_done(leader.replica, change, node.name):
                     self._cluster.trace("-", f"{change.value} {node.name}: confirmed by {leader.name}")
+                    if change is Change.ADD and node.up and node.replica is not None:
+                        matched = leader.replica.consensus.matched_index(node.name)
+                        assert matched <= node.replica.log.last_index, "the leader counts entries of a former disk"
                     return
                 if change in (Change.DEMOTE, Change.REMOVE) and leader is node:
                     leader.call(leader.replica.members.transfer)

@@ -601,7 +601,6 @@ MUTANTS: dict[str, Mutant] = {
         _believe_the_predecessor,
         400,
         REPLACEMENTS,
-        first_seed=34,
     ),
     "remember_leavers": Mutant(
         "the directory of a member that leaves is remembered for who is added next",

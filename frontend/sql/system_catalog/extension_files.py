@@ -20,7 +20,7 @@ from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 
 FILE_BYTES_MAX = 8 << 20
 
-_LINE = re.compile(r"\s*+(?:(\w++)\s*+=?+\s*+(?:'((?:[^'\\]|\\.|'')*+)'|([^\s#']++)))?\s*+(?:#.*)?")
+_LINE = re.compile(r"\s*+(?:(\w++)\s*+=?+\s*+(?:'((?>[^'\\]|\\.|'')*+)'|([^\s#']++)))?\s*+(?:#.*)?")
 _RESERVED = {*EXTENSIONS, *SYSTEM_SCHEMAS, ROUTINE_PREFIX.rstrip(".")}
 """Built-in functions have keys of the form `prefix.name`. No other extension can have such a prefix, or a dot."""
 
