@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from journal.event import GENESIS_HASH, Event, LockStrength, WriteKind, encode_event_body
 from journal.value_chunks import ChunkAssembler
+from storage.encoding.messages import OPEN_TRANSACTIONS_PREFIX
 from tests.checker.history import Content, JournalEvent, Key, Touch
 from tests.checker.report import AnomalyKind, Findings, Report
 
@@ -115,11 +116,15 @@ def decode_events(events: Iterable[Event], decode: Decoder) -> tuple[JournalEven
                 touches.append((key, touch))
         contents.update(decode(event))
         if not event.more:
+            # A transaction that only read takes effect at its snapshot, not at the event that ends its registration.
+            is_empty = not event.part and [key.startswith(OPEN_TRANSACTIONS_PREFIX) for key, _, _ in event.writes] == [
+                True
+            ]
             decoded.append(
                 JournalEvent(
                     position=event.position,
                     commit_us=event.commit_ts,
-                    txid=event.txid,
+                    txid=-event.txid if is_empty and not event.locks else event.txid,
                     touches=tuple(touches),
                     contents=tuple(contents.items()),
                 )

@@ -18,6 +18,7 @@ from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
+from storage.catalog.catalog import Catalog
 from tests.compat.random_security.sessions import Pair
 from tests.oracle import Oracle
 from tests.server import Server
@@ -128,6 +129,6 @@ def test_the_text_of_an_earlier_release_is_parsed_under_fixed_settings(oid: int,
     reader: Any = SimpleNamespace(
         time_zone="Asia/Tokyo", date_style=("ISO", "DMY"), interval_style="sql_standard", catalog=None
     )
-    binding = StatementBinding(reader.catalog, (), registry, reader)
+    binding = StatementBinding(Catalog({}, 0), (), registry, reader)
     fixed = type_by_oid(oid).input(text, -1, PLAIN_CONTEXT)
     assert binding.literal(oid, StoredLiteral(text)) == fixed != binding.literal(oid, text)

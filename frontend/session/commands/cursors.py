@@ -148,7 +148,7 @@ def fetch(client: Client, node: ast.Fetch) -> Generator[Signal, None, tuple[Port
     if direction == "backward" and count is not None and count < 0:
         direction, count = "forward", -count
     if direction == "forward" and (count is None or count >= 0):
-        rows = yield from _forward(portal, count)
+        rows = yield from forward(portal, count)
     elif not portal.scroll:
         rows = yield from _jump_forward(portal, direction, count)
     else:
@@ -171,13 +171,13 @@ def _jump_forward(portal: Portal, direction: str, count: int | None) -> Generato
         steps = 0
     if steps <= 0:
         raise _forward_only()
-    passed = yield from _forward(portal, steps)
+    passed = yield from forward(portal, steps)
     if count_of(passed) < steps:
         return []
     return passed.between(steps - 1, steps) if isinstance(passed, SpilledRows) else passed[-1:]
 
 
-def _forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]:
+def forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]:
     """Fetch the next `count` rows. None fetches all remaining rows, and 0 re-fetches the current row."""
     kept = portal.kept
     if kept is None or not portal.scroll:

@@ -14,9 +14,10 @@ from frontend.session.commands.results import stream
 from frontend.session.protocol import simple_query
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.client import Client
-from frontend.session.state.portals import BATCH_ROWS, Portal
+from frontend.session.state.portals import BATCH_ROWS, Portal, Rows
 from frontend.session.state.prepared import LONG, PreparedStatement, in_failed_transaction
 from frontend.session.state.replies import command_complete
+from frontend.sql.executor.spilling import count_of
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import is_transaction_exit
 from frontend.wire.codec import messages
@@ -59,18 +60,23 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
     count = 0
     while not portal.finished:
         wanted = min(row_count_max - count, BATCH_ROWS) if row_count_max else BATCH_ROWS
-        if portal.has_rows or not portal.exhausted:
+        rows: Rows = []
+        if portal.kept is not None:  # FETCH may have moved a declared cursor, and may return to these rows.
+            rows = yield from cursors.forward(portal, wanted)
+        elif portal.has_rows or not portal.exhausted:
             rows = yield from portal.take_ready(wanted)
-            count += len(rows)
-            portal.place += len(rows)
-            if rows and (planned is None or planned.returns_rows):
-                owner = planned if planned is not None else (client.context.catalog.version, *portal.columns)
-                yield from replies.send_rows(replies.encoder(portal.columns, portal.formats, owner), rows)
+            portal.place += count_of(rows)
+        count += count_of(rows)
+        if count_of(rows) and (planned is None or planned.returns_rows):
+            owner = planned if planned is not None else (client.context.catalog.version, *portal.columns)
+            yield from replies.send_rows(replies.encoder(portal.columns, portal.formats, owner), rows)
         if row_count_max and count >= row_count_max:
             connection.send(messages.PORTAL_SUSPENDED)
             return
-        if portal.exhausted and not portal.has_rows:
-            portal.finished = True
+        if portal.kept is None:
+            portal.finished = portal.exhausted and not portal.has_rows
+        elif count_of(rows) < wanted:
+            break
     if planned is None:
         tag = messages.command_complete(_counted(portal.tag, count))
     elif planned.returns_rows or portal.state is None:

@@ -78,6 +78,7 @@ WRONG_VALUES = {
     "zone": 7,
     "profile": "mysql",
     "locale": 7,
+    "extension_directory": 7,
     "commit_failure_share": 1.5,
     "roles": ["cook"],
     "processes": 0,

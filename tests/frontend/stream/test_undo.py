@@ -331,7 +331,11 @@ def test_what_cannot_be_undone_is_refused(node: Server, db: Connection) -> None:
             undo_sql(db, commit(db, ddl, f"create table {ddl.split()[0]}_too ()"))
         with pytest.raises(errors.ObjectNotInPrerequisiteState, match="dropped, truncated or rewritten"):
             undo_sql(db, txid)
-    for txid in commit(db), 0, -1, 2**63 - 1, -(2**63):
+    with pytest.raises(errors.ObjectNotInPrerequisiteState, match="no rows"):
+        undo_sql(db, commit(db))
+    with db.transaction(force_rollback=True):
+        [(aborted,)] = db.execute("select txid_current()").fetchall()
+    for txid in aborted, 0, -1, 2**63 - 1, -(2**63):
         with pytest.raises(errors.UndefinedObject):
             undo_sql(db, txid)
     commit(db, "create table big (a text)")

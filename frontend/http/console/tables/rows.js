@@ -11,7 +11,8 @@ const PAGE_LENGTH = 50;
 
 // Triggers need the role's search path, so the statements name the schema of every type and operator.
 const EQUALS = "OPERATOR(pg_catalog.=)";
-// The owner of a type can define its cast to text, which must not run as this role. COALESCE gives a domain's base type.
+// The owner of a type can define its cast to text, which must not run as this role.
+// COALESCE gives a domain's base type.
 const textOf = ({ quoted }) => `CASE
   WHEN pg_catalog.pg_typeof(COALESCE(t.${quoted}, NULL)) OPERATOR(pg_catalog.<) 16384 THEN t.${quoted}::pg_catalog.text
   WHEN t.${quoted} IS DISTINCT FROM NULL THEN pg_catalog.concat(t.${quoted}) END`;
@@ -39,7 +40,7 @@ function select(account, table, { condition, offset }) {
 /** Run the UPDATE or DELETE that `build` begins on one row, unless the row differs from what the user has seen. */
 async function change(account, table, row, build) {
   const conditions = (bind) => [
-    // COALESCE gives the parameter the column's type. Without one, it would select a user-defined implicit cast to text.
+    // COALESCE gives the parameter the column's type. Otherwise a user-defined cast to text could be selected.
     ...keyOf(table).map(({ quoted, number }) =>
       `t.${quoted} ${EQUALS} COALESCE(${bind(row[number])}, (NULL::${table.qualified}).${quoted})`),
     ...readable(table).map((column) =>

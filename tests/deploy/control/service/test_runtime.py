@@ -211,7 +211,7 @@ def test_a_renewed_certificate_reaches_running_clusters(service: Service, cluste
 
 def test_sleeping_clusters_use_no_cpu_and_little_disk(service: Service) -> None:
     before = load.clusters_bytes(service) / 1e6
-    figures = load.sleeping(service, 2, rest_seconds=0.5)
+    figures = load.sleeping(service, 2, rest_seconds=2)
     assert figures["rest_cpu_ms_per_second"] < 5
     assert figures["disk_mb"] - before < 2 * 0.5
     assert figures["awake_private_mb"] < 40
