@@ -8,6 +8,8 @@ Missing tables are created and filled when the test starts, and are kept.
 
 from __future__ import annotations
 
+import time
+
 # Import Locust first: it monkey-patches sockets for gevent, and psycopg checks for that when it is imported.
 from locust import events
 from locust.env import Environment
@@ -18,10 +20,23 @@ from deploy.tools.load.workloads import BANK, SHOP, BankUser, ShopUser  # isort:
 
 __all__ = ["BankUser", "ShopUser"]
 
+ATTEMPTS_MAX = 5
+
 
 def prepare(environment: Environment, **options: object) -> None:
-    """Create and fill the missing tables, in one transaction per workload."""
-    with psycopg.connect(str(environment.host)) as connection:
+    """Create and fill the missing tables, or exit. Locust would only log an exception, and then start its users."""
+    for attempts_left in reversed(range(ATTEMPTS_MAX)):
+        try:
+            _create_tables(str(environment.host))
+            return
+        except psycopg.Error as error:
+            if not attempts_left or not isinstance(error, psycopg.OperationalError):  # An election is worth a retry.
+                raise SystemExit(f"cannot create the tables: {error}") from None
+            time.sleep(1)
+
+
+def _create_tables(dsn: str) -> None:
+    with psycopg.connect(dsn) as connection:
         for table, script in (("bank_accounts", BANK), ("shop_orders", SHOP)):
             if connection.execute("SELECT to_regclass(%s)", (table,)).fetchone() == (None,):
                 connection.execute(script)
