@@ -27,6 +27,12 @@ class BorealError(Exception):
     deterministic: bool = True
 
 
+class StatementFailed(BorealError):
+    """An error from below the SQL layer that a client or a routine's exception handler receives like any other."""
+
+    hint: str | None = None
+
+
 class NodeFatal(BorealError):
     """The node cannot continue without risking wrong results. It logs the error and exits."""
 

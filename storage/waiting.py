@@ -27,7 +27,7 @@ from typing import Any, Protocol, TypeVar
 
 from greenlet import getcurrent, greenlet
 
-from journal.errors import BorealError
+from journal.errors import StatementFailed
 
 Result = TypeVar("Result")
 
@@ -37,7 +37,7 @@ LOOP_BYTES_MAX = 64 << 10
 STACKS_KEPT_MAX = 16
 
 
-class ReadFailed(BorealError):
+class ReadFailed(StatementFailed):
     """Raised when no storage node has answered a read in time, or all have refused it. The statement fails with it."""
 
     def __init__(self, message: str, *, sqlstate: str = "57P03", hint: str | None = None) -> None:
@@ -197,6 +197,8 @@ _block: Callable[[Pending], None] | None = None
 
 waits_count = 0
 """How often this process has needed a reply that had not come yet."""
+background_waits_count = 0
+"""Those of `waits_count` that occurred in `start` or `call`, such as the periodic count of each table's rows."""
 
 
 def block_with(block: Callable[[Pending], None]) -> None:
@@ -225,13 +227,14 @@ def wait(pending: Pending) -> None:
         BaseException: The work was canceled meanwhile. The read goes on without it.
     """
     if not pending.is_done:
-        global waits_count
+        global waits_count, background_waits_count
         waits_count += 1
         current = getcurrent()
         current.waits_count = own_waits_count() + 1
         if _block is not None:
             _block(pending)
         elif (waiter := getattr(current, "waiter", None)) is not None:
+            background_waits_count += type(waiter) is Job
             waiter.wait(pending)
         else:
             raise WouldBlock(pending)

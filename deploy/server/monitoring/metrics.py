@@ -360,8 +360,8 @@ METRICS: tuple[Metric, ...] = (
     ),
     counter(
         "boreal_remote_read_waits",
-        "Times that a statement or a job had to wait for such requests. Requests that are sent together count once.",
-        _remote(lambda _: waiting.waits_count),
+        "Times that a statement or a DDL job had to wait for such requests. Requests sent together count once.",
+        _remote(lambda _: waiting.waits_count - waiting.background_waits_count),
         combine=add,
     ),
     counter(
