@@ -65,10 +65,10 @@ PARTS = {
     "local-gateway": Part(ON_EACH_NODE, "not release", 0, "LOCAL_GATEWAY"),
     "portable": Part(ON_EACH_NODE, "not release", 0, "PORTABLE"),
 }
-STAGES = (("scenarios", "products", "suites", "gateways", "local-gateway", "portable"), ("ci", "hosts"))
+STAGES = (("scenarios", "products", "gateways", "local-gateway", "portable"), ("ci", "suites"), ("hosts",))
 """The first part of a stage keeps the CPUs busy. The others often wait, so they run meanwhile, one at a time.
 
-The hosts do not run with the scenarios: each host has a cgroup, and together they would take most of the CPU time.
+The hosts run alone. On an overloaded machine, their elections and retries multiply their CPU time.
 """
 
 
