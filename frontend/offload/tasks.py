@@ -41,9 +41,8 @@ from greenlet import getcurrent
 from frontend.errors import Interrupted, SqlError
 from frontend.transaction.locks import MustRetry
 from frontend.transaction.meter import UNMETERED, Meter
-from journal.errors import NodeFatal
-from storage.encoding.rows import RecordMismatch
-from storage.waiting import Pending, ReadFailed, Stack, switch_back, take_stack
+from journal.errors import NodeFatal, StatementFailed
+from storage.waiting import Pending, Stack, switch_back, take_stack
 
 if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
@@ -496,10 +495,8 @@ class TaskRunner:
             self._finish(failure)
         except Interrupted as end:
             self._finish(end.error)
-        except ReadFailed as failure:
-            self._finish(read_error(failure))
-        except RecordMismatch as failure:
-            self._finish(SqlError(failure.sqlstate, str(failure)))
+        except StatementFailed as failure:
+            self._finish(client_error(failure))
         except RecursionError:
             self._finish(SqlError("54001", "stack depth limit exceeded"))
         except NodeFatal:
@@ -577,8 +574,8 @@ def until_done(tasks: TaskRunner, future: asyncio.Future[Any]) -> Generator[floa
         future.cancel()
 
 
-def read_error(failure: ReadFailed) -> SqlError:
-    """Return the error that a client receives when the storage nodes have not answered a read."""
+def client_error(failure: StatementFailed) -> SqlError:
+    """Return the error that a client receives for a failure below the SQL layer."""
     return SqlError(failure.sqlstate, str(failure), hint=failure.hint)
 
 

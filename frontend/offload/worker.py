@@ -32,7 +32,7 @@ from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.offload import ipc
 from frontend.offload.channel import Channel
-from frontend.offload.tasks import TICK, WRITABLE, is_sleep, read_error
+from frontend.offload.tasks import TICK, WRITABLE, client_error, is_sleep
 from frontend.sql.ddl.sequence_allocator import RunUsage
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal import system
@@ -313,7 +313,7 @@ class WorkerSide:
 def _error(end: BaseException) -> BorealError:
     """Convert the exception that ended the work into the error to report to the client."""
     if isinstance(end, ReadFailed):
-        return read_error(end)
+        return client_error(end)
     if isinstance(end, BorealError):
         if end.deterministic:
             return end

@@ -41,7 +41,7 @@ from frontend.offload.channel import Channel
 from frontend.offload.child_process import REAP_SECONDS, ChildProcess
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
 from frontend.offload.state_transfer import ForkBaseline
-from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, read_error, schedule_slice
+from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, client_error, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
 from frontend.transaction.locks import LockConflict, LockKey, MustRetry
 from frontend.transaction.read_set import ALL_TABLES
@@ -200,7 +200,7 @@ class WorkerPool:
             session.block.settle()
             worker = self.fork(session)
         except ReadFailed as failure:
-            raise Interrupted(read_error(failure)) from None
+            raise Interrupted(client_error(failure)) from None
         except SqlError as error:
             raise Interrupted(error) from None
         if worker is not None:

@@ -44,6 +44,7 @@ from itertools import zip_longest
 from operator import lt
 from typing import Any, NamedTuple, Protocol
 
+from journal.errors import StatementFailed
 from storage.catalog.objects import Locale
 from storage.catalog.type_oids import CASELESS_TEXT, CUBE, HSTORE, LTREE, form_of
 from storage.encoding.arrays import ShiftedArray
@@ -337,6 +338,13 @@ def is_indexable(type_oid: int) -> bool:
     return type_oid in _ENCODERS or _ARRAY_ELEMENTS.get(type_oid) in _ENCODERS
 
 
+class UnsupportedKey(StatementFailed):
+    """An array has no key that sorts like it, because the keys of arrays with lower bounds of 1 leave no gap there."""
+
+    sqlstate = "0A000"
+    hint = "A slice such as a[:] has lower bounds of 1."
+
+
 def array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     """Return the encoder for arrays, given that for their elements."""
 
@@ -347,26 +355,23 @@ def array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
             value = [item for part in value for item in part]
         items = b"".join([b"\x03" if item is None else b"\x02" + element(item) for item in value])
         if type(array) is ShiftedArray:
-            return _shifted_key(items, shape, array.lower_bounds)
+            if shape or (element is _encode_bytea and array.lower_bounds[0] < 1):
+                kind = "multidimensional arrays that do not start at 1" if shape else "bytea arrays that start below 1"
+                raise UnsupportedKey(f"{kind} are not supported in index, partition or collation keys")
+            return _shifted_key(items, array.lower_bounds[0])
         # The length of the last dimension follows from the others.
         return items + b"\x01" + bytes((len(shape) // 4,)) + shape if shape else items + b"\x00"
 
     return encode_array
 
 
-def _shifted_key(items: bytes, shape: bytes, lower_bounds: tuple[int, ...]) -> bytes:
-    """Return a key just before or after that of the same array with lower bounds of 1, which has no field for them.
-
-    Equality is exact. The order is PostgreSQL's except where ordinary keys leave no gap: between shapes of the same
-    elements in as many dimensions, and before a bytea element if a smaller one goes on with over 64 bytes of FF.
-    """
-    bounds = b"".join(map(_encode_int32, lower_bounds))
-    is_before = lower_bounds < (1,) * len(lower_bounds)
-    if shape or not is_before:  # No dimension has the length 0 or 2**32 - 1.
-        return items + bytes((1, len(shape) // 4)) + (b"\x00" if is_before else b"\xff") * 4 + shape + bounds
-    # Nothing sorts before the final 00, so this key follows all smaller elements. No bytea key contains 00 01.
+def _shifted_key(items: bytes, lower_bound: int) -> bytes:
+    """Return a key just before or after that of the same array with the lower bound 1, which has no field for it."""
+    if lower_bound > 1:
+        return items + b"\x01\x00" + _encode_int32(lower_bound)
+    # Nothing sorts before the final 00, so this key follows all smaller elements. Only a bytea has more bytes of FF.
     stem = items.rstrip(b"\x00")
-    return stem[:-1] + bytes((stem[-1] - 1,)) + b"\xff" * 64 + b"\x00\x01" + bounds
+    return stem[:-1] + bytes((stem[-1] - 1,)) + b"\xff" * 64 + _encode_int32(lower_bound)
 
 
 def value_encoder(type_oid: int) -> Callable[[Any], bytes]:

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from journal.errors import BorealError
+from journal.errors import StatementFailed
 from storage.catalog.objects import Column, Field
 from storage.catalog.type_oids import PLAIN_MULTIRANGE, PLAIN_RANGE, RECORD, form_of, may_be_array
 from storage.encoding.arrays import ShiftedArray
@@ -198,7 +198,7 @@ def _content_restorer(type_oid: int, fields: Sequence[Field]) -> Restorer | None
 # therefore stored with its shape, to distinguish dimensions from elements.
 
 
-class RecordMismatch(BorealError):
+class RecordMismatch(StatementFailed):
     """A composite value has other field types than the column that is to store it, because of an ALTER TYPE."""
 
     sqlstate = "42804"

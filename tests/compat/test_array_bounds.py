@@ -166,9 +166,45 @@ def test_forked_workers(oracle: Oracle) -> None:
 )
 def test_keys_sort_like_values_and_none_is_a_prefix(oid: int, elements: list[Any]) -> None:
     arrays: list[list[Any]] = [[]]
-    for length, low in itertools.product((1, 2), (-(2**31), 0, 1, 2)):
+    for length, low in itertools.product((1, 2), (1, 2) if oid == 1001 else (-(2**31), 0, 1, 2)):
         for items in itertools.product([*elements, None], repeat=length):
-            arrays += [with_bounds([*items], [low]), *[with_bounds([[*items]], [row, low]) for row in (0, 1, 2)]]
+            arrays.append(with_bounds([*items], [low]))
+            if low == 1:
+                arrays += [[[*items]], [[item] for item in items]][:length]
     for key, following in itertools.pairwise(map(value_encoder(oid), sorted(arrays, key=array_key(None)))):
         assert key < following
         assert not following.startswith(key)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO keyed SELECT a FROM plain",
+        "INSERT INTO keyed VALUES ('{}'), (SHIFTED)",
+        "UPDATE keyed SET a = SHIFTED",
+        "INSERT INTO parted VALUES (SHIFTED)",
+        "DO $$BEGIN INSERT INTO keyed VALUES (SHIFTED); END$$",
+        "CREATE INDEX ON plain (a)",
+        "CREATE INDEX CONCURRENTLY ON plain (a)",
+        "ALTER TABLE plain ADD PRIMARY KEY (a)",
+        'SELECT a FROM plain ORDER BY a COLLATE "en-x-icu"',
+    ],
+)
+def test_an_array_without_a_key_is_refused(boreal: Server, sql: str) -> None:
+    shifted = "'[0:0][1:2]={{a,b}}'"
+    sql = sql.replace("SHIFTED", shifted)
+    with boreal.connect() as connection:
+        connection.execute(f"""
+            CREATE SCHEMA keyless; SET search_path = keyless;
+            CREATE TABLE plain (a text[], b text[] COLLATE "en-x-icu"); CREATE TABLE keyed (a text[] UNIQUE);
+            CREATE TABLE parted (a text[]) PARTITION BY RANGE (a);
+            CREATE TABLE part PARTITION OF parted FOR VALUES FROM ('{{}}') TO (MAXVALUE);
+            INSERT INTO plain VALUES ('{{}}', '{{}}'), ({shifted}, {shifted}); INSERT INTO keyed VALUES ('{{z}}')
+        """)
+        try:
+            with pytest.raises(psycopg.errors.FeatureNotSupported, match="multidimensional"):
+                connection.execute(sql)
+            connection.execute("ANALYZE plain")
+            assert connection.execute("TABLE keyed").fetchall() == [(["z"],)]
+        finally:
+            connection.execute("DROP SCHEMA keyless CASCADE")

@@ -101,6 +101,10 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1 PRIMARY KEY)",
         "CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1) PARTITION BY LIST (a)",
     ],
+    "Index, partition and ICU sort keys of multidimensional arrays that do not start at 1, or of a `bytea[]` below 1": [
+        "CREATE TABLE x (a int[] PRIMARY KEY); INSERT INTO x VALUES ('[0:0][1:1]={{1}}')",
+        "CREATE TABLE x (a bytea[] UNIQUE); INSERT INTO x VALUES ('[0:0]={a}')",
+    ],
     "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
     "Extensions that need compiled code, other than those [listed below](#extensions)": ["CREATE EXTENSION postgis"],
     "`NEW.ctid` and `OLD.ctid` in triggers": [

@@ -61,7 +61,7 @@ from frontend.transaction.meter import Meter, MeteredScan
 from frontend.transaction.remote_locks import Requester
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_buffer import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE
-from journal.errors import NodeFatal
+from journal.errors import NodeFatal, StatementFailed
 from journal.event import Outcome, Provenance, Verdict
 from storage import waiting
 from storage.catalog.objects import Index, Role, Table
@@ -664,7 +664,9 @@ def _with_progress(job: Job, last: bytes, count: int) -> Job:
 
 
 def _failed(job: Job, error: Exception) -> Job:
-    if not isinstance(error, SqlError):
+    if isinstance(error, StatementFailed):
+        error = SqlError(error.sqlstate, str(error))
+    elif not isinstance(error, SqlError):
         logger.error("the job for %s failed", job.name, exc_info=error)
         error = SqlError("XX000", f"{type(error).__name__}: {error}")
     message, detail = truncated(error.message), error.detail and truncated(error.detail)

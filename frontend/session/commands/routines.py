@@ -34,7 +34,7 @@ from frontend.builtin.lookup import is_redefined
 from frontend.errors import Interrupted, SqlError, unsupported
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
-from frontend.offload.tasks import TICK, WRITABLE, Signal, read_error
+from frontend.offload.tasks import TICK, WRITABLE, Signal, client_error
 from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, result_class, text_bytes
 from frontend.session.commands.audit import note_error
 from frontend.session.commands.large_objects import LargeObjectCall
@@ -60,6 +60,7 @@ from frontend.sql.routines.stack import add_stack
 from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
+from journal.errors import StatementFailed
 from journal.event import LockStrength
 from storage import optimizations
 from storage.catalog.objects import Parameter, Routine, Table
@@ -67,7 +68,7 @@ from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.records import Record
 from storage.optimizations import ENABLED
 from storage.store import NEWEST
-from storage.waiting import ReadFailed, require_stack
+from storage.waiting import require_stack
 
 if TYPE_CHECKING:
     from frontend.builtin.registry import Accumulator
@@ -400,7 +401,7 @@ class SessionRoutines:
         try:
             self.tick()
             return body(self, self.context, arguments)
-        except (Interrupted, ReadFailed, RecursionError, SqlError) as error:
+        except (Interrupted, StatementFailed, RecursionError, SqlError) as error:
             found = _located(error)
             is_canceled = not depth and found.sqlstate == "57014" and not found.is_from_raise
             if is_canceled or self._effects_count != effects_count:
@@ -852,7 +853,7 @@ class SessionRoutines:
             _matches(each, code) for each in handlers for code in ("55P03", "40P01")
         ):
             error = self._failed_wait(error)
-        if not isinstance(error, Interrupted | ReadFailed | RecursionError | SqlError):
+        if not isinstance(error, Interrupted | StatementFailed | RecursionError | SqlError):
             raise error
         error = _located(error)
         code = error.sqlstate
@@ -946,13 +947,15 @@ def _matches(conditions: frozenset[str], code: str) -> bool:
     return code in conditions or f"{code[:2]}000" in conditions or ("others" in conditions and code not in _NOT_OTHERS)
 
 
-def _located(error: Interrupted | ReadFailed | RecursionError | SqlError) -> SqlError:
+def _located(error: Interrupted | StatementFailed | RecursionError | SqlError) -> SqlError:
     """Return the error as the client would get it, with the running routines in its CONTEXT."""
     if isinstance(error, SqlError):
         found = error
     else:
         found = error.error if isinstance(error, Interrupted) else _too_deep()
-        found = (read_error(error) if isinstance(error, ReadFailed) else found).with_traceback(error.__traceback__)
+        found = (client_error(error) if isinstance(error, StatementFailed) else found).with_traceback(
+            error.__traceback__
+        )
     add_stack(found, sys._getframe() if found.__traceback__ is None else found.__traceback__.tb_frame)
     return found
 
