@@ -296,3 +296,27 @@ def test_the_variables_lead_node_to_any_region(service: Service) -> None:
     node = shutil.which("node") or pytest.skip("needs Node.js")
     program = "s = net.Socket().connect(5432, 'a.dsql.eu-west-1.on.aws', () => { console.log(s.remotePort); s.end() })"
     assert run_with_variables(service, node, "-e", program) == str(service.pg_port)
+
+
+@pytest.mark.slow
+def test_clusters_read_only_the_extensions_of_the_operator(tmp_path: Path) -> None:
+    (directory := tmp_path / "extensions").mkdir()
+    for place, name in (directory, "offered"), (tmp_path, "hidden"):
+        (place / f"{name}.control").write_text("default_version = 1")
+        (place / f"{name}--1.sql").write_text("CREATE TABLE installed ()")
+    (config := tmp_path / "service.toml").write_text(f"cluster_settings.extension_directory = '{directory}'")
+    service = Service(tmp_path, profile="postgres")
+    service.flags = ("--config", str(config))
+    with service, service.connect(service.create()) as one, service.connect(service.create()) as two:
+        one.execute("CREATE EXTENSION offered; TABLE installed")
+        for statement, sqlstate in (
+            ("TABLE installed", "42P01"),
+            ("CREATE EXTENSION hidden", "0A000"),
+            ('CREATE EXTENSION "../hidden"', "22023"),
+            ("CREATE EXTENSION offered VERSION '/../../hidden'", "22023"),
+            ("SELECT pg_extension_update_paths('../hidden')", "22023"),
+            ("SET extension_directory = '/'", "42704"),
+        ):
+            with pytest.raises(psycopg.Error) as raised:
+                two.execute(statement)
+            assert raised.value.sqlstate == sqlstate, statement
