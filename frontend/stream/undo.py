@@ -300,7 +300,16 @@ class _TableUndo:
         self._outputs = [(column.number - 1, output_function(column.type, plain)) for column in columns]
         places = {column.number: place for place, column in enumerate(columns)}
         self._key = [places[number] for number in table.key_columns]
-        self._key_casts = [_cast(Types(catalog), columns[place].type) for place in self._key]
+        # An implicit cast can make = ambiguous. The comparison of the whole row covers such a column.
+        types, ambiguous = (
+            Types(catalog),
+            {source for (source, _), cast in catalog.casts.items() if cast.context == "i"},
+        )
+        self._key_casts = {
+            place: _cast(types, columns[place].type)
+            for place in self._key
+            if (base := types.plain(columns[place].type)) not in ambiguous or types.category(base) not in "AER"
+        }
         is_trusted = Principal(catalog, table.owner).has_privileges_of(context.principal.role)
         self._untrusted_owner = None if is_trusted else quote_identifier(catalog.objects[table.owner].name)
         self._unique: set[int] = set()  # the places of the columns on which a unique or exclusion index may depend
@@ -428,7 +437,7 @@ class _TableUndo:
             yield self._insert(inserted[start : start + BATCH_ROWS])
 
     def _where(self, row: Texts) -> str:
-        casts = zip(self._key, self._key_casts, strict=True)
+        casts = self._key_casts.items()
         key = "".join([f"{self._names[place]} = {_literal(row[place])}{cast} AND " for place, cast in casts])
         return f"{key}sys.row_text(ROW(t.*)) = {_row_literal(row)}"
 

@@ -60,6 +60,42 @@ def test_an_index_keeps_its_cast_and_serves_no_other(dsn: str) -> None:
             connection.execute("INSERT INTO t VALUES ('sad')")
 
 
+DROP = "DROP CAST (mood AS text)"
+OTHER = "CREATE FUNCTION sigh(mood) RETURNS text IMMUTABLE RETURN 'oh'; CREATE CAST (mood AS text) WITH FUNCTION sigh"
+
+
+@pytest.mark.parametrize("index", ["((m::text || v))", "(n) WHERE m::text || v = 'oh7'"])
+def test_a_type_change_rebuilds_an_index_whose_cast_has_changed(dsn: str, index: str) -> None:
+    query = "SELECT n FROM u WHERE m::text || v = 'oh7' AND n > 0"
+    with connect(dsn) as connection:
+        connection.execute("CREATE TABLE u AS SELECT m, n, n::varchar(5) AS v FROM t, generate_series(1, 300) n")
+        connection.execute(f"{CAST}; CREATE INDEX stale ON u {index}; {DROP}; {OTHER}")
+        connection.execute("ALTER TABLE u ALTER v TYPE varchar(9)")
+        connection.execute("ANALYZE u")
+        assert "stale" in str(connection.execute(f"EXPLAIN {query}").fetchall())
+        assert connection.execute(query).fetchall() == [(7,)]
+
+
+@pytest.mark.parametrize(("before", "after"), [("", CAST), (CAST, DROP), (CAST, f"{DROP}; {OTHER}")])
+def test_a_converted_default_takes_no_other_cast(dsn: str, before: str, after: str) -> None:
+    with connect(dsn) as connection:
+        connection.execute(f"{before}; ALTER TABLE t ADD v text DEFAULT 'sad'::mood::text, ADD n serial")
+        connection.execute(f"ALTER TABLE t ALTER v TYPE varchar; {after}; ALTER TABLE t ALTER n TYPE int8")
+        with pytest.raises(errors.FeatureNotSupported, match="converting a default"):
+            connection.execute("ALTER TABLE t ALTER v TYPE text")
+
+
+def test_a_detached_partition_gets_no_check_with_another_cast(dsn: str) -> None:
+    with connect(dsn) as connection:
+        connection.execute(f"""{CAST}; CREATE TABLE p (m mood) PARTITION BY LIST ((m::text));
+            CREATE TABLE a PARTITION OF p FOR VALUES IN (''); CREATE TABLE b PARTITION OF p FOR VALUES IN ('SAD')""")
+        connection.execute("ALTER TABLE p DETACH PARTITION a CONCURRENTLY")
+        for change in (DROP, OTHER):
+            connection.execute(change)
+            with pytest.raises(errors.FeatureNotSupported, match="partition key"):
+                connection.execute("ALTER TABLE p DETACH PARTITION b CONCURRENTLY")
+
+
 def test_a_copy_of_a_database_has_its_own_casts(dsn: str) -> None:
     with connect(dsn) as connection:
         connection.execute(f"{CAST}; CREATE VIEW v AS {QUERY}")

@@ -26,7 +26,7 @@ from deploy.tools.importer.pgoutput import (
 )
 from deploy.tools.importer.pgoutput import Values as StreamedValues
 from deploy.tools.importer.progress import Position, ProgressStore
-from deploy.tools.importer.schema import Published, Table
+from deploy.tools.importer.schema import Column, Published, Table
 from deploy.tools.importer.sessions import START_OVER, ImportFailure, Session, computing, error_text, literal
 
 BATCH_CHANGES_MAX = 20_000
@@ -57,6 +57,7 @@ class NetChanges:
         self._target = target
         self._table = table
         self._key = table.key or tuple(range(len(table.columns)))
+        self._key_columns = [table.columns[position] for position in self._key]
         self._deleted: Counter[Row] = Counter()
         self._inserted: dict[Row, list[Row]] = {}  # only a table without a key can have several rows for one
 
@@ -119,17 +120,21 @@ class NetChanges:
             JOIN (VALUES {listed}) AS deleted (image, copies) USING (image)) AS matched WHERE number <= copies)"""
 
     def _key_names(self) -> str:
-        return ", ".join(self._table.columns[position].quoted for position in self._key)
+        return ", ".join(_comparable(each, each.quoted) for each in self._key_columns)
 
     def _constants(self, key: Row) -> str:
-        types = (self._table.columns[position].type_name for position in self._key)
-        return ", ".join(f"{literal(text)}::{type_name}" for text, type_name in zip(key, types, strict=True))
+        pairs = zip(key, self._key_columns, strict=True)
+        return ", ".join(_comparable(each, f"{literal(text)}::{each.type_name}") for text, each in pairs)
 
     def _missing_rows(self) -> ImportFailure:
         return ImportFailure(
             f"the source has changed a row of {self._table.name} that Boreal does not have",
             f"Another client may have written to the table in Boreal. {START_OVER}",
         )
+
+
+def _comparable(column: Column, value: str) -> str:
+    return f"ROW({value})::text" if column.is_ambiguous else value
 
 
 def _known(values: StreamedValues) -> Row:

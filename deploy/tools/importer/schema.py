@@ -37,8 +37,12 @@ WHERE c.relkind = 'r' AND {USER_SCHEMAS}
 ORDER BY 2
 """
 _COLUMNS = f"""
+WITH RECURSIVE ambiguous (type) AS (
+    SELECT castsource FROM pg_cast JOIN pg_type t ON t.oid = castsource
+    WHERE castcontext = 'i' AND typcategory IN ('A', 'E', 'R')
+    UNION SELECT oid FROM pg_type JOIN ambiguous ON typbasetype = type)
 SELECT attrelid, attnum, attgenerated <> '', attname, quote_ident(attname), format_type(atttypid, atttypmod), atttypid,
-       atttypmod
+       atttypmod, atttypid IN (TABLE ambiguous)
 FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind = 'r' AND {USER_SCHEMAS} AND attnum > 0 AND NOT attisdropped ORDER BY attrelid, attnum
 """
@@ -90,13 +94,14 @@ class Published(Enum):
 
 
 class Column(Struct, frozen=True):
-    """A column. `quoted` and `type_name` are SQL."""
+    """A column. `quoted` and `type_name` are SQL. With `is_ambiguous`, an implicit cast can make = fail for it."""
 
     name: str
     quoted: str
     type_name: str
     type_oid: int
     type_modifier: int
+    is_ambiguous: bool = False
 
 
 class Table(Struct, frozen=True):

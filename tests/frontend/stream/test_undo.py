@@ -473,3 +473,19 @@ def test_rows_that_exchanged_excluded_values(db: Connection) -> None:
     before, move = contents(db), "update slot set at = '{}' where id = {}".format
     undo(db, commit(db, move("empty", 1), move("[1,2)", 2), move("[3,4)", 1)))
     assert contents(db) == before
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"), [("e", "a b"), ("d", "a b"), ("e[]", "{a} {b}"), ("r", "(,) empty"), ("m", "{} {(,)}")]
+)
+def test_keys_with_an_implicit_cast(db: Connection, kind: str, values: str) -> None:
+    db.execute("create type e as enum ('a', 'b'); create domain d as e")
+    db.execute("create type r as range (subtype = int, multirange_type_name = m)")
+    for source in ("e", "e[]", "r", "m"):
+        db.execute(f"create cast ({source} as text) with inout as implicit")
+    db.execute(f"create table t (k {kind} primary key, n int)")
+    first, second = values.split()
+    db.execute(f"insert into t values ('{first}', 0)")
+    before = contents(db)
+    undo(db, commit(db, "update t set n = 1", f"insert into t values ('{second}', 1)"))
+    assert contents(db) == before

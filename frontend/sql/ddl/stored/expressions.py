@@ -18,7 +18,7 @@ from frontend.builtin.procs import all_operators
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.sql.binder.collations import collation_of_column
-from frontend.sql.binder.definitions import stored_expression
+from frontend.sql.binder.definitions import casts_of, stored_expression
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
@@ -155,6 +155,18 @@ def bind_stored(environment: DdlEnvironment, text: str, table: Table, target: Co
     return _bind(
         environment, stored(environment, text), "USING", table=table, target=target, search_path=STORED_PATH, text=text
     )
+
+
+def require_same_casts(environment: DdlEnvironment, text: str, table: Table | None, action: str, hint: str) -> None:
+    """Raise 0A000 for `action` if a stored expression would apply other casts as part of a new definition."""
+    catalog, node = environment.draft.catalog, stored(environment, text)
+
+    def applied(source: str | None) -> list[object]:
+        bound = _bind(environment, node, "USING", table=table, search_path=STORED_PATH, text=source)
+        return [each.path for each in walk(bound.expression) if isinstance(each, logical.Cast) and each.path.is_defined]
+
+    if (catalog.casts or casts_of(catalog, text)) and applied(text) != applied(None):
+        raise unsupported(f"{action} whose casts have been created or dropped since its definition", hint=hint)
 
 
 def _described(

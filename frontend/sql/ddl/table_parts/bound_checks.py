@@ -24,7 +24,7 @@ def add_bound_check(environment: DdlEnvironment, partition: Table) -> Work:
     """Add the check to a table that is still a partition, unless its own constraints imply the bound.
 
     Raises:
-        SqlError: 0A000 if a key has its own collation or operator class, which the check would not use.
+        SqlError: 0A000 if a key has its own collation, operator class or casts, which the check would not use.
     """
     catalog, context = environment.draft.catalog, environment.context
     keys = [each.partition_key for each in ancestors(catalog, partition) if each.partition_key is not None]
@@ -32,6 +32,11 @@ def add_bound_check(environment: DdlEnvironment, partition: Table) -> Work:
         return  # as in PostgreSQL, since the check would contain the OID of the former parent
     if any(part.collation or part.operator_class for key in keys for part in key.parts):
         raise unsupported("DETACH PARTITION CONCURRENTLY with a collation or operator class in the partition key")
+    for parent in ancestors(catalog, partition):
+        for part in parent.partition_key.parts if parent.partition_key else ():
+            if part.expression is not None:
+                action = "DETACH PARTITION CONCURRENTLY with a partition key"
+                expressions.require_same_casts(environment, part.expression, parent, action, "Omit CONCURRENTLY.")
     with context.overridden(_EXACT_OUTPUT):
         text = pg_get_partition_constraintdef(context, partition.oid) or "true"
     if _holds(environment, partition, text):

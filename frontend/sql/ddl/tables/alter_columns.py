@@ -16,6 +16,7 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.ddl_report import COMPUTED_DEFAULT, CONVERTED_COLUMN
 from frontend.sql.binder.coercion import cast_path
+from frontend.sql.binder.definitions import casts_of
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import Row
@@ -372,6 +373,9 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
             if rebound != index:
                 draft.put(rebound)
                 is_rewritten |= [part.compared_as for part in rebound.key] != [part.compared_as for part in index.key]
+                # The expressions now have the current casts, which may give other entries.
+                sources = [index.predicate, rebound.predicate, *[part.expression for part in index.key + rebound.key]]
+                is_rewritten |= any(casts_of(draft.catalog, text) for text in sources if text)
         for item in draft.catalog.attachments_of(source.oid):
             assert isinstance(item, CatalogObject)
             nodes = [expressions.with_typed_literals(environment, text, source, after) for text in item.expressions]
@@ -547,6 +551,8 @@ def _converted_default(environment: DdlEnvironment, before: Column, after: Colum
         return before.default
     try:
         with environment.context.overridden(_STORED_SETTINGS):
+            hint = "Drop the default, and set it again afterward."
+            expressions.require_same_casts(environment, before.default, None, "converting a default", hint)
             node = expressions.stored(environment, before.default)
             return expressions.bind_default(environment, node, after, source=before).text
     except SqlError as error:

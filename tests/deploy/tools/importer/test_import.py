@@ -360,3 +360,19 @@ def test_only_superusers_can_change_the_stored_plan(move: Move) -> None:
     assert move.target.execute("UPDATE boreal_import.plan SET plan = ''").rowcount == 0
     with pytest.raises(psycopg.errors.InsufficientPrivilege):
         move.target.execute("INSERT INTO boreal_import.plan VALUES ('')")
+
+
+def test_keys_with_an_implicit_cast(move: Move) -> None:
+    move.source.execute("""
+        CREATE TYPE e AS ENUM ('a', 'b'); CREATE DOMAIN d AS e; CREATE TYPE r AS RANGE (subtype = int);
+        CREATE TABLE one (k e PRIMARY KEY, n int, long text); ALTER TABLE one ALTER long SET STORAGE EXTERNAL;
+        CREATE TABLE many (k d, a e[], r r, n int, PRIMARY KEY (n, k, a, r));
+        INSERT INTO one VALUES ('a', 1, repeat('x', 9000)), ('b', 2, '');
+        INSERT INTO many SELECT k, ARRAY[k], r(0, n), n FROM one
+    """)
+    for source in ("e", "e[]", "r"):
+        move.source.execute(f"CREATE CAST ({source} AS text) WITH INOUT AS IMPLICIT")
+    move.pause_when_ready()
+    move.source.execute("UPDATE one SET n = 3 WHERE n = 1; DELETE FROM many WHERE n = 2")
+    move.run("--cut-over")
+    move.assert_equal()
