@@ -1,6 +1,6 @@
-"""Record a release's data directory and serialized structures, for the upgrade tests of later releases.
+"""Record a release's data directory, backup and serialized structures, for the upgrade tests of later releases.
 
-Run `python -m tests.deploy.kept` for each release, before changing the version number. It writes kept/VERSION.tar.xz
+Run `python -m tests.deploy.kept` for each release, after setting its version number. It writes kept/VERSION.tar.xz
 and kept/VERSION.json.
 """
 
@@ -18,6 +18,7 @@ import msgspec
 import journal
 import storage
 from deploy import VERSION
+from tests.deploy.control.fleet.fleets import boreal
 from tests.server import Server
 
 DIRECTORY = Path(__file__).with_name("kept")
@@ -49,6 +50,7 @@ NULL, NULL)""",
     "COMMENT ON TABLE shop.item IS 'what there is'",
 )
 
+NEXT_ID = "INSERT INTO shop.item (name) VALUES ('new') RETURNING id"
 ASKED: dict[str, object] = {
     "SELECT string_agg(name, ',' ORDER BY id) FROM shop.item": "apple,pear,plum,large",
     (
@@ -62,7 +64,41 @@ ASKED: dict[str, object] = {
     "SELECT sum(added) FROM shop.item": 28,
     "SELECT has_table_privilege('clerk', 'shop.item', 'SELECT')": True,
     "SELECT obj_description('shop.item'::regclass)": "what there is",
-    "INSERT INTO shop.item (name) VALUES ('new') RETURNING id": 5,
+    NEXT_ID: 5,
+}
+
+MADE_SINCE_0_2 = (
+    "CREATE TYPE span AS RANGE (subtype = float8)",
+    "CREATE TYPE pair AS (a int, b text)",
+    "CREATE FUNCTION score(m mood) RETURNS int LANGUAGE sql RETURN length(m::text)",
+    "CREATE CAST (mood AS int) WITH FUNCTION score(mood)",
+    "CREATE TABLE typed (k int[] PRIMARY KEY, cost money, s span, p pair, at point, words tsvector, doc jsonb)",
+    "CREATE INDEX ON typed USING gist (at)",
+    "CREATE INDEX ON typed USING gin (words)",
+    """INSERT INTO typed VALUES ('[0:1]={1,2}', '1.50', '[1.5,2)', '(1,x)', '(1,2)', 'a b',
+        (SELECT jsonb_object_agg(n, md5(n::text)) FROM generate_series(1, 1000) n))""",
+    "UPDATE typed SET doc = jsonb_set(doc, '{7}', 'true')",
+    "CREATE TABLE log (n int PRIMARY KEY, owner name) PARTITION BY RANGE (n)",
+    "CREATE TABLE log_1 PARTITION OF log FOR VALUES FROM (0) TO (MAXVALUE)",
+    "INSERT INTO log SELECT n, 'clerk' FROM generate_series(1, 12000) n",
+    "CREATE INDEX ON log (owner)",
+    "CREATE POLICY own ON log USING (owner = current_user)",
+    "CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.owner = 'stamped'; RETURN NEW; END$$",
+    "CREATE TRIGGER stamp BEFORE INSERT ON log FOR EACH ROW EXECUTE FUNCTION stamp()",
+    "CREATE FUNCTION notice() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'",
+    "CREATE EVENT TRIGGER notice ON sql_drop EXECUTE FUNCTION notice()",
+    "SELECT lo_from_bytea(4711, 'content'), txid_current()",
+)
+
+ASKED_SINCE_0_2: dict[str, object] = {
+    "SELECT 'happy'::mood::int": 5,
+    "SELECT concat(k, cost, s, p, doc -> '7') FROM typed WHERE k = '[0:1]={1,2}'": "[0:1]={1,2}$1.50[1.5,2)(1,x)true",
+    "SELECT count(*) FROM typed WHERE at <@ box '(0,0),(3,3)' AND words @@ 'b'": 1,
+    "SELECT count(*) FROM log WHERE owner = 'clerk'": 12000,
+    "SELECT qual FROM pg_policies": "(owner = CURRENT_USER)",
+    "INSERT INTO log VALUES (0) RETURNING owner": "stamped",
+    "SELECT evtevent FROM pg_event_trigger": "sql_drop",
+    "SELECT lo_get(4711)": b"content",
 }
 
 
@@ -84,16 +120,18 @@ def shapes() -> dict[str, list[str]]:
 
 
 def main() -> None:
-    """Save the serialized structures and a sample data directory of this release."""
+    """Save the serialized structures of this release, and a sample data directory with its backup."""
     DIRECTORY.mkdir(exist_ok=True)
     (DIRECTORY / f"{VERSION}.json").write_text(json.dumps(shapes(), indent=1) + "\n")
     with Server(**SMALL) as server:
         with server.connect() as connection:
-            for statement in MADE:
+            for statement in MADE + MADE_SINCE_0_2:
                 connection.execute(statement)
+        boreal("data", "backup", backup := server.data.with_name("backup"), "--data", server.data)
         server.stop()
         with tarfile.open(DIRECTORY / f"{VERSION}.tar.xz", "w:xz") as tar:
             tar.add(server.data, "data")
+            tar.add(backup, "backup")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Release compatibility: a release opens older data directories, and writes nothing an older release cannot read.
 
-Method: `tests.deploy.kept` has saved a data directory of each release, and the layouts of its records and messages.
+Method: `tests.deploy.kept` has saved each release's data directory, backup, and layouts of records and messages.
 deploy/DESIGN.md states the rule and its rationale.
 """
 
@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 import tarfile
+from itertools import product
 from pathlib import Path
 
 import pytest
 
-from tests.deploy.kept import ASKED, DIRECTORY, SMALL, shapes
+from tests.deploy.control.fleet.fleets import boreal
+from tests.deploy.kept import ASKED, ASKED_SINCE_0_2, DIRECTORY, NEXT_ID, SMALL, shapes
 from tests.server import Server
 
 RELEASES = sorted(file.stem for file in DIRECTORY.glob("*.json"))
@@ -24,13 +26,19 @@ READ_ONLY: set[str] = set()
 """Enum members, as "module.Enum: NAME = 1", that this release can read but does not write yet. The next one may."""
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_data_of_an_earlier_release(release: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("release", "source"), [each for each in product(RELEASES, ("data", "backup")) if each != (UNRELEASED, "backup")]
+)
+def test_data_of_an_earlier_release(release: str, source: str, tmp_path: Path) -> None:
     with tarfile.open(DIRECTORY / f"{release}.tar.xz") as tar:
-        tar.extractall(tmp_path)
-    server = Server(tmp_path, **SMALL)
+        tar.extractall(tmp_path, [each for each in tar if each.name.startswith(source)])
+    server, asked = Server(tmp_path, **SMALL), ASKED | ({} if release == UNRELEASED else ASKED_SINCE_0_2)
+    if source == "backup":
+        boreal("data", "restore", tmp_path / source, "--data", server.data)
+        # The running node had reserved sequence values.
+        asked[f"{NEXT_ID} >= {asked.pop(NEXT_ID)}"] = True
     with server, server.connect() as connection:
-        for question, answer in ASKED.items():
+        for question, answer in asked.items():
             found = connection.execute(question).fetchone()
             assert found is not None
             assert found[0] == answer, question
