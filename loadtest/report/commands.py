@@ -59,9 +59,11 @@ COMMANDS = {
     ),
     "processes": Command(
         "More processes",
-        "loadtest.scale processes",
-        "`pgbench` runs on one node with 1, 2 and 4 processes. Each process has the same CPU quota, which stands for a "
-        "core. This method [can overstate their gain](../guides/scale-out.md#more-cores-for-one-node).",
+        "loadtest.scale processes --idle-main --processes 2 5 --scripts select-only simple-update tpcb-like "
+        "--seconds 30",
+        "`pgbench` runs on one node with one and four local gateways. The main process serves no clients. Each "
+        "process has the same CPU quota, which stands for a core, so the ratios are projections for a machine with "
+        "more cores. This method [can overstate their gain](../guides/scale-out.md#more-cores-for-one-node).",
     ),
     "skew": Command(
         "A skewed load",
@@ -78,8 +80,8 @@ COMMANDS = {
     "inserts": Command(
         "Single-row INSERTs through a gateway",
         "loadtest.scale inserts",
-        "One client inserts rows with a foreign key at a full node, at the gateway that is its region's lock manager, "
-        "and at another gateway.",
+        "One client inserts rows with a foreign key and unordered unique values at a full node, at the gateway that "
+        "is its region's lock manager, and at another gateway.",
     ),
     "pushdown": Command(
         "Scans and joins through a gateway",
