@@ -1,4 +1,4 @@
-"""Event triggers, casts and large objects that change in one region take effect at once in the other."""
+"""Event triggers, casts and large objects that change in one region take effect immediately in the other."""
 
 from __future__ import annotations
 
