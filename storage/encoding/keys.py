@@ -356,8 +356,8 @@ def array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
         items = b"".join([b"\x03" if item is None else b"\x02" + element(item) for item in value])
         if type(array) is ShiftedArray:
             if shape or (element is _encode_bytea and array.lower_bounds[0] < 1):
-                kind = "multidimensional arrays that do not start at 1" if shape else "bytea arrays that start below 1"
-                raise UnsupportedKey(f"{kind} are not supported in index, partition or collation keys")
+                kind = "multidimensional array that does not start at 1" if shape else "bytea array that starts below 1"
+                raise UnsupportedKey(f"a {kind} is not supported in index, partition or collation keys")
             return _shifted_key(items, array.lower_bounds[0])
         # The length of the last dimension follows from the others.
         return items + b"\x01" + bytes((len(shape) // 4,)) + shape if shape else items + b"\x00"
