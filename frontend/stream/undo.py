@@ -301,10 +301,8 @@ class _TableUndo:
         places = {column.number: place for place, column in enumerate(columns)}
         self._key = [places[number] for number in table.key_columns]
         # An implicit cast can make = ambiguous. The comparison of the whole row covers such a column.
-        types, ambiguous = (
-            Types(catalog),
-            {source for (source, _), cast in catalog.casts.items() if cast.context == "i"},
-        )
+        ambiguous = {source for (source, _), cast in catalog.casts.items() if cast.context == "i"}
+        types = Types(catalog)
         self._key_casts = {
             place: _cast(types, columns[place].type)
             for place in self._key
