@@ -24,6 +24,9 @@ DROP TABLE taken;
 CREATE FUNCTION taken() RETURNS int RETURN 1;
 CREATE EXTENSION odd VERSION reuses;
 SELECT pg_extension_config_dump('pg_class', '');
+CREATE EXTENSION odd VERSION ranges;
+SELECT typname FROM pg_depend JOIN pg_type t ON t.oid = objid WHERE deptype = 'e' AND typname ~ '^odd_' ORDER BY 1;
+DROP EXTENSION odd;
 -- Privileges
 CREATE ROLE installer;
 GRANT ALL ON SCHEMA sql_extensions TO installer;

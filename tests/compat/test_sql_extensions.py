@@ -43,6 +43,7 @@ FILES = {
     "hen--1.sql": "",
     "egg--1.sql": "",
     "odd.control": "",
+    "odd--ranges.sql": "CREATE TYPE odd_range AS RANGE (subtype = float8)",
     "odd--commits.sql": "CREATE TABLE taken (); COMMIT",
     "odd--nests.sql": "CREATE EXTENSION base",
     "odd--fails.sql": "CREATE TABLE taken (); SELECT 1 / n FROM generate_series(-3, 0) n",

@@ -16,7 +16,14 @@ from tests.server import Server
 PAGE = (Path(__file__).parent.parent.parent / "docs" / "reference" / "compatibility.md").read_text("utf-8")
 
 REFUSED: dict[str, list[str]] = {
-    "`EXPLAIN EXECUTE`": ["PREPARE page_e AS SELECT 1; EXPLAIN EXECUTE page_e"],
+    "`PREPARE` of `SELECT INTO`": ["PREPARE page_e AS SELECT 1 INTO page_n"],
+    "`*<`, `*<=`, `*>` and `*>=` if a field such as a `numeric`, `interval`, enum or array decides the order": [
+        "SELECT record_image_lt(ROW(1.0), ROW(2.0))"
+    ],
+    "`COMMENT` on array types and on the row types of relations": ["COMMENT ON TYPE page_t IS 'a'"],
+    "`GRANT`, `ALTER` and `COMMENT` on the constructor functions of a range type": [
+        "CREATE TYPE page_r AS RANGE (subtype = int); GRANT ALL ON FUNCTION page_r(int, int) TO PUBLIC"
+    ],
     "`EXPLAIN CREATE TABLE AS`": ["EXPLAIN CREATE TABLE page_n AS SELECT 1"],
     "`xmin` in the RETURNING clause of INSERT and UPDATE": ["INSERT INTO page_t DEFAULT VALUES RETURNING xmin"],
     "Indexes on whole rows": ["CREATE INDEX ON page_t ((page_t.*))"],

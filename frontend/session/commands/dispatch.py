@@ -455,7 +455,19 @@ def _close(client: Client, node: ast.CloseCursor, arguments: Arguments) -> Comma
 
 
 def _explain(client: Client, node: ast.Explain, arguments: Arguments) -> Steps:
-    rows = yield from client.runner.execute(partial(explain_statement, client, node, arguments))
+    def attempt() -> Generator[Signal, None, list[tuple[Any, ...]]]:
+        if not isinstance(node.statement, ast.Execute):
+            return (yield from explain_statement(client, node, arguments))
+        prepared = client.statements.find(node.statement.name)
+        query = client.statements.syntax_tree(prepared)
+        if not isinstance(query, PLANNABLE):
+            raise unsupported("EXPLAIN EXECUTE of a utility statement or an AS OF query")
+        client.block.current()
+        client.statements.plan(prepared)  # It fails if the result columns have changed.
+        given = Arguments(_values(client, prepared, node.statement), prepared.parameters)
+        return (yield from explain_statement(client, msgspec.structs.replace(node, statement=query), given))
+
+    rows = yield from client.runner.execute(attempt)
     return CommandResult("EXPLAIN", explain_columns(node), rows)
 
 

@@ -62,7 +62,7 @@ def explain_statement(
         yield from as_of.begin(client.context, statement.as_of)
         statement = statement.query
     if not isinstance(statement, PLANNABLE):
-        kind = {"Execute": "EXECUTE", "DeclareCursor": "DECLARE", "CreateTable": "CREATE TABLE AS"}
+        kind = {"DeclareCursor": "DECLARE", "CreateTable": "CREATE TABLE AS"}
         raise unsupported(f"EXPLAIN {kind.get(type(statement).__name__, 'of this statement')}")
     client.block.current()
     rows: list[tuple[Any, ...]] = yield from run_offloadable(client, _explain(client, statement, options, arguments))

@@ -124,7 +124,9 @@ def lock_named(environment: DdlEnvironment, statement: ast.Statement) -> set[int
         if not (principal.owns(found) or privilege in principal.relation_privileges(found)):
             return locked
         reached = _reached(catalog, statement, found)
-        environment.lock_tables(reached, level_of(statement))
+        # ALTER INDEX can also rename a table, but not under the weak lock that suffices for an index.
+        is_misnamed = isinstance(statement, ast.Rename) and statement.kind == "index"
+        environment.lock_tables(reached, ACCESS_EXCLUSIVE if is_misnamed else level_of(statement))
         locked.update([each.oid for each in reached])
     for node in nodes(statement) if isinstance(statement, ast.AlterTable | ast.CreateTable) else ():
         found = _find(environment, node.relation) if isinstance(node, ast.ForeignKey) else None

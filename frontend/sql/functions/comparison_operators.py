@@ -15,7 +15,7 @@ from typing import Any
 
 from frontend.builtin import procs
 from frontend.builtin.registry import SCALARS, scalar
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.types import oids, tids, tsquery, tsvector
@@ -223,15 +223,30 @@ def _dissimilar(context: Context, one: int, other: int, place: int) -> SqlError:
     return SqlError("42804", f"cannot compare dissimilar column types {pair} at record column {place + 1}")
 
 
+_SENT_AS_STORED = frozenset(
+    {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, oids.UNKNOWN, oids.BYTEA, oids.JSON, oids.UUID, oids.MACADDR}
+)
+"""Types whose binary format sorts like PostgreSQL's stored form, as that of the built-in by-value types does."""
+
+
 @scalar("btrecordimagecmp(record,record)", context=True)
-def compare_images(context: Context, left: Record, right: Record) -> int:
-    """Compare two rows by the binary format of their fields, which tells 1.0 from 1.00. NULLs sort last."""
+def compare_images(context: Context, left: Record, right: Record, *, orders: bool = True) -> int:
+    """Compare two rows by the binary format of their fields, which tells 1.0 from 1.00. NULLs sort last.
+
+    Raises:
+        SqlError: 0A000 if the caller `orders` the rows, and their order depends on PostgreSQL's storage format.
+    """
     for place, (oid, other) in enumerate(zip(field_types(left), field_types(right), strict=False)):
         if oid != other:
             raise _dissimilar(context, oid, other, place)
         send = type_by_oid(oid).send
         images = [(1,) if row[place] is None else (0, send(row[place], context)) for row in (left, right)]
         if order := three_way(*images):
+            if orders and (1,) not in images:
+                types = Types(context.catalog)
+                base = types.base(oid)[0]
+                if base not in _SENT_AS_STORED and not (base < oids.FIRST_USER_OID and types.fact(base).by_value):
+                    raise unsupported(f"ordering rows by the representation of type {types.name(oid)}")
             return order
     if len(left) != len(right):
         raise SqlError("42804", "cannot compare record types with different numbers of columns")
@@ -239,7 +254,8 @@ def compare_images(context: Context, left: Record, right: Record) -> int:
 
 
 def _by_images(compare: Callable[[int, int], bool]) -> Callable[..., bool]:
-    return lambda context, left, right: compare(compare_images(context, left, right), 0)
+    orders = compare not in (operator.eq, operator.ne)
+    return lambda context, left, right: compare(compare_images(context, left, right, orders=orders), 0)
 
 
 def _require_alike(left: Record, right: Record, context: Context) -> None:

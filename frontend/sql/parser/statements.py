@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import msgspec
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.modules import import_all
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import CreateTable, Expression, LiftedKind, Select, Statement, TypeName
@@ -123,6 +123,10 @@ def _parse_statement(parser: Parser) -> Parsed:
 
 def _into_table(statement: Statement) -> Statement:
     """Convert SELECT ... INTO to CREATE TABLE AS. In a set operation, the first query has the INTO."""
+    if isinstance(statement, ast.Explain):
+        statement.statement = _into_table(statement.statement)
+    elif isinstance(statement, ast.Prepare) and _into_table(statement.statement) is not statement.statement:
+        raise unsupported("PREPARE of SELECT INTO")
     first = statement
     while isinstance(first, Select) and first.left is not None:
         first = first.left

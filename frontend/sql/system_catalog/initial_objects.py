@@ -37,7 +37,14 @@ from frontend.sql.system_catalog.relations import (
 )
 from frontend.sql.system_catalog.routines import LANGUAGE_CLASS_OID, LANGUAGES
 from storage.catalog.bootstrap import bootstrap_catalog
-from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID, DefaultAcl
+from storage.catalog.objects import (
+    BOOTSTRAP_ROLE_OID,
+    PG_CATALOG_OID,
+    PUBLIC_OID,
+    SYS_SCHEMA_OID,
+    DefaultAcl,
+    UserRange,
+)
 
 PLPGSQL_EXTENSION_OID = 13002
 _DEFAULT_ACL_BASE = 0x80000000
@@ -163,5 +170,7 @@ def extension_members(context: Context) -> Iterator[Row]:
             yield (EXTENSION_OID, extension.oid, 0, EXTENSION_OID, context.catalog.extensions[name].oid, 0, "n")
         for item in filter(None, [context.catalog.objects.get(each.oid) for each in extension.members]):
             yield (class_of(item), item.oid, 0, EXTENSION_OID, extension.oid, 0, "e")
+            if isinstance(item, UserRange):
+                yield (TYPE_OID, item.multirange, 0, EXTENSION_OID, extension.oid, 0, "e")
         for relation_oid in extension.relations:
             yield (CLASS_OID, relation_oid, 0, EXTENSION_OID, extension.oid, 0, "e")

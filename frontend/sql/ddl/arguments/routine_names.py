@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 
 from frontend.access.privileges import not_owner
 from frontend.builtin.installed_extensions import installed_functions
-from frontend.builtin.lookup import functions_named, is_routine, written_name
+from frontend.builtin.lookup import functions_named, is_routine, searched_schemas, written_name
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.missing_members import refuse_missing
+from frontend.sql.binder.range_constructors import constructors_of
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.system_catalog import registry
@@ -45,6 +46,7 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
     if signature.arguments is None:
         visible = {proc.argument_types: proc for proc in reversed(procs) if proc.kind in KINDS[kind]}
         if not visible:
+            _refuse_constructor(environment, kind, signature.names, None)
             raise SqlError("42883", f'could not find a {word} named "{name}"')
         if len(visible) > 1:
             hint = f"Specify the argument list to select the {kind} unambiguously."
@@ -66,12 +68,24 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
         f"{name}(*)" if kind == "aggregate" and not wanted else shown_signature(environment, signature.names, wanted)
     )
     if not found:
+        _refuse_constructor(environment, kind, signature.names, wanted)
         raise SqlError("42883", f"{word} {shown} does not exist")
     if found[0].kind not in KINDS[kind]:
         raise SqlError(
             "42809", f"function {shown} is not an aggregate" if kind == "aggregate" else f"{shown} is not a {kind}"
         )
     return found[0]
+
+
+def _refuse_constructor(
+    environment: DdlEnvironment, kind: str, parts: Sequence[str], wanted: tuple[int, ...] | None
+) -> None:
+    """Raise 0A000 for the constructor of a user-defined range or multirange type, which has no catalog record."""
+    catalog = environment.draft.catalog
+    for _, schema in searched_schemas(catalog, environment.context.search_path, parts):
+        for proc in constructors_of(catalog, schema.oid, parts[-1]) if schema else ():
+            if proc.kind in KINDS[kind] and wanted in (None, proc.argument_types):
+                raise unsupported(f'naming the range constructor "{parts[-1]}" in this statement')
 
 
 def rely_on_function(environment: DdlEnvironment, oid: int) -> None:

@@ -61,7 +61,7 @@ class _Relations(RecordKind[Relation]):
             return
         names.require_owner(environment, found)
         environment.context.principal.require_schema(names.schema_of(environment, found), "C")
-        if node.kind not in ("table", found.kind_name):
+        if node.kind not in ("table", "index", found.kind_name):
             raise names.not_a(found, node.kind)
         names.check_free_name(environment, found.schema, node.new_name)
         _move(environment, found, msgspec.structs.replace(found, name=node.new_name))

@@ -247,6 +247,13 @@ class _Types(MemberKind[UserType]):
         require_free_name(environment, record.schema, node.new_name)
         environment.draft.put(msgspec.structs.replace(record, name=node.new_name))
 
+    def comment(self, environment: DdlEnvironment, node: ast.Comment) -> None:
+        types = Types(environment.draft.catalog)
+        oid = types.lookup(node.names, environment.context.search_path) if self.keyword == "type" else None
+        if oid is not None and (types.row_relation(oid) is not None or type_oids.element_of(oid)):
+            raise unsupported("COMMENT on an array type or on the row type of a relation")
+        super().comment(environment, node)
+
     def set_owner(self, environment: DdlEnvironment, node: ast.SetOwner) -> None:
         # Any role may name the present owner, which changes nothing.
         change_member_owner(environment, self.find(environment, node.names), node.role)

@@ -56,9 +56,9 @@ def _key(array_type: int, collator: Collator | None) -> Callable[[Any], Any]:
 # ── shape ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@scalar("array_ndims(anyarray)")
-def array_ndims(array: Array) -> int | None:
-    return len(dimensions(array)) or None
+@scalar("array_ndims(anyarray)", typed=True)
+def array_ndims(array: Array, *, argument_types: Types) -> int | None:
+    return len(_bounds(array, argument_types[0])[1]) or None
 
 
 @scalar("array_dims(anyarray)", typed=True)
