@@ -314,7 +314,8 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
         yield from inserter.finish()
     transaction.results_sent = True  # the input has been consumed, so the statement cannot be retried
     skipped: int = inserter.skipped
-    return count - skipped
+    # PostgreSQL counts a row even if an INSTEAD OF trigger returns NULL for it.
+    return count if node.where is None and inserter.table.kind_name == "view" else count - skipped
 
 
 class _Inserter:

@@ -269,11 +269,18 @@ def call_on_value(query: Query, name: str, operand: logical.Expression, position
     binding = query.binding
     procs = visible_functions(binding, [name], position)
     candidate = find_function(binding, [name], [operand.type], procs=procs)
-    if candidate is None or candidate.proc.kind != "f" or candidate.proc.returns_set:
+    if candidate is None or candidate.proc.kind != "f":
         return None
-    if binding.spelling is not None and not binding.view_depth and written_name(binding.catalog, candidate.proc)[0]:
+    is_stored = binding.spelling is not None and not binding.view_depth
+    if is_stored and (candidate.proc.returns_set or written_name(binding.catalog, candidate.proc)[0]):
         raise unsupported(f"a call of {name}() in field notation in a stored definition", position=position)
     converted, result = convert_arguments(binding, candidate, [operand])
+    if candidate.proc.returns_set:
+        binding.use_function(candidate.proc)
+        check_set_returning(query, position)
+        bound = _function_call(binding, ast.FunctionCall([name], position=position), candidate.proc, converted, result)
+        assert isinstance(bound, logical.SetReturningCall)
+        return place_set_returning(query, bound, name)
     return call(binding, candidate.proc, result, converted, position=position)
 
 

@@ -427,6 +427,16 @@ def relation_is_taken(
     return lambda name: name in reserved or catalog.relation(schema_oid, name) is not None
 
 
+def has_constraint(environment: DdlEnvironment, schema_oid: int, name: str) -> bool:
+    """Check whether any table in the schema has a constraint with this name."""
+    catalog, key = environment.draft.catalog, (schema_oid, name)
+    return any(key in _constraint_names(item) for item in catalog.candidates(_constraint_names, [key]))
+
+
+def _constraint_names(item: CatalogObject) -> list[tuple[int, str]]:
+    return [(item.schema, each.name) for each in item.constraints] if isinstance(item, Table) else []
+
+
 def index_name_addition(columns: Iterable[str]) -> str:
     """Return the middle part of a generated index name: the column names joined by underscores."""
     return clipped("_".join(columns), NAME_BYTES_MAX)

@@ -1,4 +1,4 @@
-"""The hash of a partition key, and satisfies_hash_partition().
+"""The hash of a partition key, satisfies_hash_partition(), and the SQL functions for the hashes of its types.
 
 A dump loads rows directly into partitions, so each row must hash to the same partition as in PostgreSQL. Most of
 PostgreSQL's hash functions work on the fields of a value's binary form, which each type's `send` function provides.
@@ -30,33 +30,35 @@ def _sent(type_oid: int, value: Any) -> bytes:
     return type_by_oid(type_oid).send(value, PLAIN_CONTEXT)
 
 
-def _as_integer(type_oid: int) -> Callable[[Any], int]:
-    return lambda value: hash_bigint_extended(int.from_bytes(_sent(type_oid, value), "big", signed=True), _SEED)
+def _as_integer(type_oid: int) -> Callable[..., int]:
+    return lambda value, seed=_SEED: hash_bigint_extended(
+        int.from_bytes(_sent(type_oid, value), "big", signed=True), seed
+    )
 
 
-def _as_bytes(type_oid: int) -> Callable[[Any], int]:
-    return lambda value: hash_bytes_extended(_sent(type_oid, value), _SEED)
+def _as_bytes(type_oid: int) -> Callable[..., int]:
+    return lambda value, seed=_SEED: hash_bytes_extended(_sent(type_oid, value), seed)
 
 
-def _text(value: str) -> int:
-    return hash_bytes_extended(value.encode(), _SEED)
+def _text(value: str, seed: int = _SEED) -> int:
+    return hash_bytes_extended(value.encode(), seed)
 
 
-def _float(value: float) -> int:
+def _float(value: float, seed: int = _SEED) -> int:
     if value == 0:
-        return _SEED
-    return hash_bytes_extended(struct.pack("<d", value if value == value else float("nan")), _SEED)
+        return seed
+    return hash_bytes_extended(struct.pack("<d", value if value == value else float("nan")), seed)
 
 
-def _numeric(value: Any) -> int:
+def _numeric(value: Any, seed: int = _SEED) -> int:
     data = _sent(oids.NUMERIC, value)
     count, weight, sign = struct.unpack_from(">hhH", data)
     if sign >= _NUMERIC_SPECIAL:
-        return _SEED
+        return seed
     if not count:
-        return _SEED - 1
+        return seed - 1
     digits = struct.unpack_from(f">{count}h", data, 8)
-    return hash_bytes_extended(struct.pack(f"<{count}h", *digits), _SEED) ^ int(weight)
+    return hash_bytes_extended(struct.pack(f"<{count}h", *digits), seed) ^ int(weight)
 
 
 HASHES: dict[int, Callable[[Any], int]] = {
@@ -71,6 +73,21 @@ HASHES: dict[int, Callable[[Any], int]] = {
     oids.NUMERIC: _numeric,
 }  # fmt: skip
 """The hash function of each type that a hash partition key may have. Domains and enums go by their stored form."""
+
+
+def _register(name: str, type_name: str, seeded: Callable[[Any, int], int]) -> None:
+    """Register a 64-bit hash function, and the 32-bit one that is its lower half for the seed 0."""
+    extended = f"{name}_extended" if "_" in name else f"{name}extended"
+    scalar(f"{extended}({type_name},int8)")(lambda value, seed: (seeded(value, seed) + 2**63) % 2**64 - 2**63)
+    scalar(f"{name}({type_name})")(lambda value: (seeded(value, 0) + 2**31) % 2**32 - 2**31)
+
+
+_register("hashfloat4", "float4", _float)
+_register("hashfloat8", "float8", _float)
+_register("hash_numeric", "numeric", _numeric)
+_register("time_hash", "time", _as_integer(oids.TIME))
+_register("timestamp_hash", "timestamp", _as_integer(oids.TIMESTAMP))
+_register("uuid_hash", "uuid", _as_bytes(oids.UUID))
 
 
 def key_hasher(key: PartitionKey) -> Callable[[Sequence[Any]], int]:

@@ -104,6 +104,13 @@ def relation_from_text(text: str, context: Context) -> int:
 # ── regnamespace, regrole, regcollation ─────────────────────────────────────────────────────────────────────────────
 
 
+def _unqualified(text: str) -> str:
+    name, *others = split_name(text)
+    if others:
+        raise SqlError("42602", "invalid name syntax")
+    return name
+
+
 def schema_to_text(oid: int, context: Context) -> str | None:
     """Return the name of the schema with this OID, or None."""
     for name, system_oid in registry.SYSTEM_SCHEMAS.items():
@@ -115,7 +122,7 @@ def schema_to_text(oid: int, context: Context) -> str | None:
 
 def schema_from_text(text: str, context: Context) -> int:
     """Return the OID of the schema with this name. Raise 3F000 if there is none."""
-    name = split_name(text)[-1]
+    name = _unqualified(text)
     if name in registry.SYSTEM_SCHEMAS:
         return registry.SYSTEM_SCHEMAS[name]
     schema = context.catalog.schema(name)
@@ -132,7 +139,7 @@ def role_to_text(oid: int, context: Context) -> str | None:
 
 def role_from_text(text: str, context: Context) -> int:
     """Return the OID of the role with this name. Raise 42704 if there is none."""
-    name = split_name(text)[-1]
+    name = _unqualified(text)
     role = context.authority.role(name)
     if role is None:
         raise SqlError("42704", f'role "{name}" does not exist')

@@ -29,6 +29,7 @@ from frontend.sql.ddl.kinds import RecordKind, implements, missing
 from frontend.sql.ddl.stored.canonical import canonical_text
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
 from frontend.sql.deparse.stored_text import comparable
+from frontend.sql.functions.system.information import current_schema
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
 from frontend.sql.system_catalog import registry
@@ -226,7 +227,7 @@ def _schemas(environment: DdlEnvironment, written: Sequence[str | None]) -> list
     found = []
     for name in written:
         if name is None:
-            name = next((one for one in environment.context.search_path if one not in registry.SYSTEM_SCHEMAS), None)
+            name = current_schema(environment.context)
             if name is None:
                 raise SqlError("3F000", "no schema has been selected for CURRENT_SCHEMA")
         found.append(registry.SYSTEM_SCHEMAS.get(name) or names.find_schema(environment, name).oid)

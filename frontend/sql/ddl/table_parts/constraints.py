@@ -16,6 +16,7 @@ import msgspec
 from frontend.access.privileges import denied
 from frontend.builtin.procs import cast_between, operator_named
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.scopes import SYSTEM_COLUMNS
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, checked_options
@@ -29,7 +30,6 @@ from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
-    CatalogObject,
     Column,
     Constraint,
     Index,
@@ -127,17 +127,9 @@ def with_validated(table: Table, constraint: Constraint) -> Table:
 
 def choose_name(environment: DdlEnvironment, table: Table, addition: str | None, label: str) -> str:
     """Generate a constraint name. Like PostgreSQL, avoid the names of all table constraints in the schema."""
-    catalog = environment.draft.catalog
-
-    def is_taken(name: str) -> bool:
-        key = table.schema, name
-        return any(key in _constraint_names(item) for item in catalog.candidates(_constraint_names, [key]))
-
-    return names.choose_name(table.name, addition, label, is_taken)
-
-
-def _constraint_names(item: CatalogObject) -> list[tuple[int, str]]:
-    return [(item.schema, each.name) for each in item.constraints] if isinstance(item, Table) else []
+    return names.choose_name(
+        table.name, addition, label, lambda name: names.has_constraint(environment, table.schema, name)
+    )
 
 
 # ── keys ────────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -476,6 +468,8 @@ def forget_reference(environment: DdlEnvironment, table_oid: int, referenced_oid
 def _foreign_column(table: Table, name: str) -> Column:
     column = names.find_column(table, name)
     if column is None:
+        if name in SYSTEM_COLUMNS:
+            raise SqlError("0A000", "system columns cannot be used in foreign keys")
         raise SqlError("42703", f'column "{name}" referenced in foreign key constraint does not exist')
     return column
 

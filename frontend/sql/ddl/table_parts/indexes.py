@@ -311,7 +311,11 @@ def choose_index_name(
     label: str,
 ) -> str:
     """Generate an index name as PostgreSQL's ChooseIndexName does: t_pkey, t_a_b_key, t_a_lower_idx."""
-    is_taken = names.relation_is_taken(environment, table.schema)
+    is_relation = names.relation_is_taken(environment, table.schema)
+
+    def is_taken(name: str) -> bool:
+        return is_relation(name) or (label != "idx" and names.has_constraint(environment, table.schema, name))
+
     if label == "pkey":
         return names.choose_name(table.name, None, label, is_taken)
     columns: list[str] = []
