@@ -357,7 +357,7 @@ def array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
         if type(array) is ShiftedArray:
             if shape or (element is _encode_bytea and array.lower_bounds[0] < 1):
                 kind = "multidimensional arrays that do not start at 1" if shape else "bytea arrays that start below 1"
-                raise UnsupportedKey(f"{kind} are not supported in index, partition or collation keys")
+                raise UnsupportedKey(f"an index, partition or collation key of {kind} is not supported")
             return _shifted_key(items, array.lower_bounds[0])
         # The length of the last dimension follows from the others.
         return items + b"\x01" + bytes((len(shape) // 4,)) + shape if shape else items + b"\x00"

@@ -315,7 +315,8 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
     transaction.results_sent = True  # the input has been consumed, so the statement cannot be retried
     skipped: int = inserter.skipped
     # PostgreSQL counts a row even if an INSTEAD OF trigger returns NULL for it.
-    return count if node.where is None and inserter.table.kind_name == "view" else count - skipped
+    is_view = isinstance(client.context.catalog.objects.get(inserter.table.oid), View)
+    return count if is_view and node.where is None else count - skipped
 
 
 class _Inserter:
