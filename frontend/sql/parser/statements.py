@@ -16,11 +16,12 @@ from __future__ import annotations
 
 import msgspec
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.modules import import_all
 from frontend.sql.parser import ast
-from frontend.sql.parser.ast import CreateTable, Expression, LiftedKind, Select, Statement, TypeName
+from frontend.sql.parser.ast import Expression, LiftedKind, Select, Statement, TypeName
 from frontend.sql.parser.commands import dml, routines
+from frontend.sql.parser.commands.session import as_create_table
 from frontend.sql.parser.fingerprint import literals_of
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.productions import STATEMENTS, production
@@ -103,7 +104,7 @@ def _parse_statement(parser: Parser) -> Parsed:
         statement = parser.statement()
         if parser.type not in (";", "EOF"):
             raise parser.error()
-        statement = _into_table(statement)
+        statement = as_create_table(statement)
         for first in parser.as_of_clauses:  # left by a query inside a statement that does not support AS OF
             raise parser.as_of_misplaced(first)
     except RecursionError:
@@ -119,21 +120,6 @@ def _parse_statement(parser: Parser) -> Parsed:
         raise
     source = parser.text[start : parser.ends[parser.index - 1]]
     return Parsed(statement, source, start + 1)
-
-
-def _into_table(statement: Statement) -> Statement:
-    """Convert SELECT ... INTO to CREATE TABLE AS. In a set operation, the first query has the INTO."""
-    if isinstance(statement, ast.Explain):
-        statement.statement = _into_table(statement.statement)
-    elif isinstance(statement, ast.Prepare) and _into_table(statement.statement) is not statement.statement:
-        raise unsupported("PREPARE of SELECT INTO")
-    first = statement
-    while isinstance(first, Select) and first.left is not None:
-        first = first.left
-    if not isinstance(first, Select) or first.into is None:
-        return statement
-    into, first.into = first.into, None
-    return CreateTable(into.relation, query=statement, persistence=into.persistence, position=statement.position)
 
 
 def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Parsed | None:

@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
+from frontend.errors import unsupported
 from frontend.sql.parser import ast
-from frontend.sql.parser.ast import Option
+from frontend.sql.parser.ast import CreateTable, Option, Select, Statement
 from frontend.sql.parser.commands.clauses import parse_function_name, parse_utility_options
 from frontend.sql.parser.commands.settings import parse_word_or_string
 from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES
+
+
+def as_create_table(statement: Statement) -> Statement:
+    """Convert SELECT ... INTO to CREATE TABLE AS. In a set operation, the first query has the INTO."""
+    first = statement
+    while isinstance(first, Select) and first.left is not None:
+        first = first.left
+    if not isinstance(first, Select) or first.into is None:
+        return statement
+    into, first.into = first.into, None
+    return CreateTable(into.relation, query=statement, persistence=into.persistence, position=statement.position)
 
 
 @production("prepare")
@@ -18,7 +30,10 @@ def parse_prepare(parser: Parser) -> ast.Statement:
     name = parser.name()
     types = parser.enclosed_list(parser.type_name) if parser.type == "(" else []
     parser.expect("as")
-    return ast.Prepare(name, types, parser.reading_statement(), position=position)
+    statement = as_create_table(parser.reading_statement())
+    if isinstance(statement, CreateTable):
+        raise unsupported("PREPARE of SELECT INTO")
+    return ast.Prepare(name, types, statement, position=position)
 
 
 @production("execute")
@@ -147,7 +162,7 @@ def _parse_explainable(parser: Parser) -> ast.Statement:
         return created
     if kind in ("declare", "refresh", "execute"):
         return parser.statement()
-    return parser.reading_statement()
+    return as_create_table(parser.reading_statement())
 
 
 @production("discard")
