@@ -314,7 +314,9 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
         yield from inserter.finish()
     transaction.results_sent = True  # the input has been consumed, so the statement cannot be retried
     skipped: int = inserter.skipped
-    return count - skipped
+    # PostgreSQL counts a row even if an INSTEAD OF trigger returns NULL for it.
+    is_view = isinstance(client.context.catalog.objects.get(inserter.table.oid), View)
+    return count if is_view and node.where is None else count - skipped
 
 
 class _Inserter:
