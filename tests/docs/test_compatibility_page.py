@@ -112,6 +112,10 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TABLE x (a int[] PRIMARY KEY); INSERT INTO x VALUES ('[0:0][1:1]={{1}}')",
         "CREATE TABLE x (a bytea[] UNIQUE); INSERT INTO x VALUES ('[0:0]={a}')",
     ],
+    "`COPY` into a view with `WHERE`": [
+        "CREATE FUNCTION x() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN END'; CREATE VIEW x AS SELECT 1 AS a;"
+        "CREATE TRIGGER x INSTEAD OF INSERT ON x FOR EACH ROW EXECUTE FUNCTION x(); COPY x FROM STDIN WHERE a > 0"
+    ],
     "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
     "Extensions that need compiled code, other than those [listed below](#extensions)": ["CREATE EXTENSION postgis"],
     "`NEW.ctid` and `OLD.ctid` in triggers": [

@@ -260,6 +260,8 @@ def _prepared(
     without_default = [column.name for column in columns if column.default is None and not column.identity]
     decoder = make_decoder(options, names, without_default)
     yield TICK
+    if node.where is not None and isinstance(client.context.catalog.objects.get(table.oid), View):
+        raise unsupported("COPY into a view with WHERE")
     inserter = _Inserter(client, table, columns, options, recoder, node.where)
     with inserter.using_tables():
         inserter.begin()
@@ -316,7 +318,7 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
     skipped: int = inserter.skipped
     # PostgreSQL counts a row even if an INSTEAD OF trigger returns NULL for it.
     is_view = isinstance(client.context.catalog.objects.get(inserter.table.oid), View)
-    return count if is_view and node.where is None else count - skipped
+    return count if is_view else count - skipped
 
 
 class _Inserter:
