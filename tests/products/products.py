@@ -128,6 +128,8 @@ def environment(product: Product) -> Path:
     """
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "boreal-tests"
     packages = hashlib.sha256(" ".join(product.packages).encode()).hexdigest()[:8]
+    if product.compiled:  # A compiled module loads only into the major version of Node.js that has built it.
+        packages += "-" + _run(["node", "--version"]).partition(".")[0]
     directory = cache / f"{product.name}-{packages}"
     installed = directory / "installed"
     if installed.exists():
