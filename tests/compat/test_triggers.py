@@ -74,8 +74,9 @@ def test_a_copy_that_waits_fires_its_triggers_once(node: Server, db: Connection,
     assert db.execute(STATE).fetchall() == [(13, 3, 3)]
 
 
-@pytest.mark.parametrize("target", ["item", "shown"])
-def test_a_copy_does_not_count_rows_that_a_trigger_skips(node: Server, db: Connection, target: str) -> None:
+@pytest.mark.parametrize(("target", "expected"), [("item", 3), ("shown", 5)])
+def test_the_row_count_of_a_copy_that_waits(node: Server, db: Connection, target: str, expected: int) -> None:
+    """As in PostgreSQL (sql/rare_forms.sql), a row that a trigger skips counts only for a view."""
     db.execute("""
         CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
             IF NEW.id % 2 = 0 THEN RETURN NULL; END IF;
@@ -93,7 +94,7 @@ def test_a_copy_does_not_count_rows_that_a_trigger_skips(node: Server, db: Conne
     with node.connect() as holder:
         holder.execute("BEGIN; UPDATE total SET n = 10")
         commit_when_awaited(holder, db, copy)
-    assert cursor.rowcount == 3
+    assert cursor.rowcount == expected
 
 
 @pytest.mark.parametrize("ending", ["COMMIT", "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"])
