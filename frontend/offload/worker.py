@@ -36,10 +36,9 @@ from frontend.offload.tasks import TICK, WRITABLE, client_error, is_sleep
 from frontend.sql.ddl.sequence_allocator import RunUsage
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal import system
-from journal.errors import BorealError
+from journal.errors import BorealError, StatementFailed
 from storage.encoding.versions import DamagedView
 from storage.fork_pin import inherited_iterators
-from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
     from frontend.offload.interfaces import OffloadSessionState
@@ -312,7 +311,7 @@ class WorkerSide:
 
 def _error(end: BaseException) -> BorealError:
     """Convert the exception that ended the work into the error to report to the client."""
-    if isinstance(end, ReadFailed):
+    if isinstance(end, StatementFailed):
         return client_error(end)
     if isinstance(end, BorealError):
         if end.deterministic:

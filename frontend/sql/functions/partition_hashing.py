@@ -40,8 +40,8 @@ def _as_bytes(type_oid: int) -> Callable[..., int]:
     return lambda value, seed=_SEED: hash_bytes_extended(_sent(type_oid, value), seed)
 
 
-def _text(value: str, seed: int = _SEED) -> int:
-    return hash_bytes_extended(value.encode(), seed)
+def _text(value: str) -> int:
+    return hash_bytes_extended(value.encode(), _SEED)
 
 
 def _float(value: float, seed: int = _SEED) -> int:
