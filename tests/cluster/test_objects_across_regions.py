@@ -16,6 +16,7 @@ from tests.wan import make_regions
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("objects_across_regions")]
 
+LEVELS = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE")
 Sessions = list[psycopg.Connection[Any]]
 
 
@@ -48,10 +49,9 @@ def sessions(regions: Sessions, request: pytest.FixtureRequest) -> Iterator[Sess
         each.execute("ROLLBACK; RESET ROLE")
 
 
-@pytest.mark.parametrize("begin", ["SELECT", "BEGIN; TABLE log"])
+@pytest.mark.parametrize("begin", ["SELECT", *[f"BEGIN ISOLATION LEVEL {level}; TABLE log" for level in LEVELS]])
 @pytest.mark.parametrize("statement", ["CREATE TABLE sneaked ()", "DO 'BEGIN CREATE TABLE sneaked (); END'"])
 def test_a_new_event_trigger_fires(sessions: Sessions, begin: str, statement: str) -> None:
-    """An open REPEATABLE READ transaction does not wait for the trigger to arrive (SECURITY.md)."""
     one, two = sessions
     two.execute(begin)
     one.execute("CREATE EVENT TRIGGER refuse ON ddl_command_start EXECUTE FUNCTION refuse()")
@@ -115,6 +115,20 @@ def test_an_old_snapshot_keeps_no_privilege_to_write(sessions: Sessions, write: 
     one.execute(f"ALTER LARGE OBJECT {oid} OWNER TO CURRENT_USER")
     with pytest.raises(errors.SerializationFailure):
         two.execute(f"{write.format(oid)}; COMMIT")
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_truncation_leaves_no_newer_page(sessions: Sessions, level: str) -> None:
+    one, two = sessions
+    ((oid,),) = one.execute("SELECT lo_from_bytea(0, 'old')")
+    two.execute(f"BEGIN ISOLATION LEVEL {level}; SELECT lo_open({oid}, 131072)")
+    one.execute(f"SELECT lo_put({oid}, 9000, 'x')")
+    if level == "READ COMMITTED":
+        two.execute("SELECT lo_truncate(0, 1); COMMIT")
+        assert one.execute(f"SELECT lo_get({oid})").fetchall() == [(b"o",)]
+    else:
+        with pytest.raises(errors.SerializationFailure):
+            two.execute("SELECT lo_truncate(0, 1); COMMIT")
 
 
 def test_concurrent_writes_to_one_page_are_all_kept(regions: Sessions) -> None:

@@ -108,6 +108,7 @@ def test_retry_after_a_lock_wait_restores_descriptors(node: Server) -> None:
     "statements",
     [
         ("SELECT lo_put(3, 9000, 'orphan')", "SELECT lo_unlink(3)"),
+        ("SELECT lo_put(3, 9000, 'orphan')", "SELECT lo_truncate(lo_open(3, 131072), 0)"),
         ("COMMENT ON LARGE OBJECT 3 IS 'orphan'", "SELECT lo_unlink(3)"),
         ("SET LOCAL ROLE leaving; SELECT lo_create(4)", "DROP ROLE leaving"),
     ],

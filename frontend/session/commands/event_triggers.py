@@ -37,7 +37,8 @@ class EventTriggers:
     def __init__(self, client: Client, node: ast.Statement) -> None:
         self._client, self._node = client, node
         block = client.block
-        if block.transaction is not None and block.transaction.is_read_committed and not block.statement.is_nested:
+        # Under READ COMMITTED, a routine has already waited for this statement's snapshot.
+        if block.transaction is not None and not (block.transaction.is_read_committed and block.statement.is_nested):
             client.context.catch_up()
         enabled = [each for each in block.authority.event_triggers.values() if each.enabled != "D"]
         self.tag = event_tag(node) if enabled and not block.modes.read_only else ""

@@ -7,7 +7,7 @@
 The first two are ordinary rows that belong to no table, so change streams ignore them. Comments are system keys, which
 every gateway has, because a lookup in pg_description must not wait for a storage node.
 
-Writers of pages lock the object FOR KEY SHARE, and so conflict with its removal and with a change of its privileges.
+Writers of pages lock the object FOR KEY SHARE, and so conflict with removal, truncation and changes of privileges.
 The object's database and roles are locked in the same way.
 """
 
@@ -175,7 +175,8 @@ class LargeObjectWriter(LargeObjects):
 
     def truncate(self, oid: int, size_bytes: int) -> None:
         """Shorten an object, or extend it with zeros. As in PostgreSQL, the last page may be empty."""
-        self._lock(oid)
+        if not self._lock(oid):  # Conflict with the writers of pages that the snapshot does not have.
+            self.put(self.require(oid))
         key, kept = self._page_at(oid, size_bytes), size_bytes % PAGE_BYTES
         stored = self.reader.get(key)
         page = (_decode_page(stored)[0][:kept] if stored else b"").ljust(kept, b"\0")
