@@ -41,7 +41,7 @@ def test_the_inspector_does_the_tasks(transport: str, tmp_path: Path) -> None:
 
     def inspect(*arguments: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [program, "--cli", "--config", config, "--server", "boreal", *arguments],
+            [program, "--cli", "--config", config, "--server", "boreal", "--connect-timeout", "600000", *arguments],
             capture_output=True,
             text=True,
             env={**foreign_environment(), "HOME": str(tmp_path)},

@@ -94,7 +94,8 @@ def design_a_schema(agent: Agent, own: psycopg.Connection[Any]) -> None:
 
     ddl += [review["unindexed_foreign_key"][0]["fix"], "DROP TABLE visit", review["duplicate_index"][0]["fix"]]
     script = ";".join(ddl).replace(" ASYNC", "")
-    assert not any(agent.review_schema(ddl=script)[kind] for kind in review if kind != "refused_by_dsql")
+    after_fixes = agent.review_schema(ddl=script)
+    assert not any(after_fixes[kind] for kind in review if kind != "refused_by_dsql")
     with pytest.raises(ToolFailed) as failed:
         agent.try_change(sql=f"{script}; INSERT INTO customer (email, plan) VALUES ('a', 'gold')")
     assert (failed.value.facts["sqlstate"], failed.value.facts["statement"]) == ("23514", len(ddl) + 1)
