@@ -28,7 +28,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from deploy.server.admin.api import ControlError, DrainOrder, LeaderOrder, MemberOrder, send_admin_request
 from deploy.server.config import load
 from deploy.server.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
-from deploy.server.monitoring.status import NodeStatus
+from deploy.server.monitoring.status import NodeStatus, fetch_status
 from deploy.server.sandbox.local_cluster import ClusterError, LocalCluster
 from deploy.tools.cli.main import main
 from loadtest.target import foreign_environment
@@ -208,8 +208,13 @@ def test_the_last_member_with_tables_cannot_be_removed() -> None:
             return True
         return False
 
+    def leads() -> bool:
+        for node in nodes.members:
+            is_done(node, LeaderOrder("n2"))  # All refuse if n2 has won the first election.
+        return bool(fetch_status(f"http://127.0.0.1:{leader.http_port}", seconds_max=10).leader)
+
     with nodes:
-        until(lambda: any(is_done(node, LeaderOrder("n2")) for node in nodes.members))
+        until(leads)
         with pytest.raises(ControlError, match="n1 may be the last member that has the tables"):
             send_admin_request(leader.data, MemberOrder("remove", "n1"))
         nodes.new_storage_node().start()

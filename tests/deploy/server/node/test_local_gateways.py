@@ -600,14 +600,21 @@ def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
 
 @pytest.mark.parametrize("pause_seconds", [2, pytest.param(8, marks=pytest.mark.release)])
 def test_a_stalled_main_process_keeps_the_locks(pause_seconds: int) -> None:
-    with Server(workers=str(COUNT)) as node, sessions(node) as each:  # with the real timeouts
-        each[0].execute("CREATE TABLE held AS SELECT 0 AS n")
+    def commits(connection: Connection) -> bool:
+        with suppress(errors.CannotConnectNow):
+            connection.execute("INSERT INTO probe DEFAULT VALUES")
+            return True
+        return False
+
+    with Server(workers=str(COUNT)) as node, sessions(node) as each, sessions(node) as probes:  # with the real timeouts
+        each[0].execute("CREATE TABLE held AS SELECT 0 AS n; CREATE TABLE probe ()")
         main, logged = psutil.Process(node.pid), len(node.log.read_text())
         with ThreadPoolExecutor(1) as pool, each[1].transaction():
             each[1].execute("UPDATE held SET n = n + 1; SELECT pg_advisory_xact_lock(8)")
             main.suspend()
             time.sleep(pause_seconds)
             main.resume()
+            eventually(lambda: all(map(commits, probes)))  # After a long pause, the workers must reconnect.
             waiting = pool.submit(each[2].execute, "UPDATE held SET n = n + 1")
             while not value(each[0], "SELECT pg_blocking_pids(%s)", each[2].info.backend_pid):
                 assert not waiting.done()
