@@ -99,7 +99,8 @@ def _evaluated_by(plan: logical.Plan) -> Iterator[logical.Expression]:
             for item in walk.walk_local(part):
                 if isinstance(item, walk.SUBQUERIES):
                     yield from _evaluated(item.plan)
-            yield part
+            if not isinstance(plan, logical.Update | logical.Merge):  # A WITH CHECK would be taken for its policy.
+                yield part
 
 
 def _check_barrier(barrier: logical.Filter, planned: logical.Plan) -> None:
@@ -109,7 +110,7 @@ def _check_barrier(barrier: logical.Filter, planned: logical.Plan) -> None:
     filters = [item for item in walk.plans_in(barrier) if isinstance(item, logical.Filter)]
     guards = [part for item in filters for part in walk.conjuncts(item.condition)]
     answered = [part for node in walk.walk(planned) if isinstance(node, AccessPath) for part in node.conditions]
-    guards = [guard for guard in guards if guard not in answered]  # An equal WITH CHECK comes much later.
+    guards = [guard for guard in guards if guard not in answered]  # The scan itself applies these.
     order = list(_evaluated(planned))
     last = max([_place(guard, order) for guard in guards], default=0)
     for expression in order[:last]:

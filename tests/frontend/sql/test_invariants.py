@@ -20,6 +20,7 @@ from frontend.sql.planner import invariants
 from frontend.sql.planner.optimizer import plan
 from tests.frontend.sql.test_binder_plans import CATALOG
 from tests.frontend.sql.test_binder_plans import bound as bind_text
+from tests.server import Server
 
 
 def plans(sql: str) -> tuple[logical.Plan, logical.Plan]:
@@ -118,3 +119,15 @@ def test_condition_pushed_below_a_security_barrier_is_detected(guard: str) -> No
     below = replace(view, input=logical.Filter(columns=view.columns, input=view.input, condition=pushed))
     with pytest.raises(AssertionError, match="passed a security barrier"):
         invariants.check(secured, walk.rewrite_plans(bound, lambda node: below if node is view else node))
+
+
+@pytest.mark.long
+def test_a_with_check_is_not_taken_for_the_folded_policy() -> None:
+    """The index expression precedes the WITH CHECK condition, which equals the policy before it was folded."""
+    with Server(optimizations_off="boolean_simplification") as server, server.connect() as connection:
+        connection.execute("""
+            CREATE TABLE t (id int PRIMARY KEY, a int, s text); CREATE INDEX ON t (lower(s)); INSERT INTO t VALUES (1);
+            CREATE VIEW v WITH (security_invoker) AS SELECT * FROM t WHERE true;
+            CREATE POLICY p ON t USING (NULL::int IS NULL OR a = NULL::int OR a = 1);
+            ALTER TABLE t ENABLE ROW LEVEL SECURITY; SET ROLE pg_write_all_data""")
+        assert connection.execute("UPDATE v SET s = 'x'").rowcount == 1
