@@ -1,6 +1,6 @@
 """A real Boreal process that tests can start, kill, restart and verify, and a cluster of such processes by role.
 
-With `SCALE_OUT=1` in the environment, every `Server` that is not given `roles` or `members` is a stateless gateway over
+With the variable `SCALE_OUT=1`, every `Server` without `roles`, `members` or `workers` is a stateless gateway over
 its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `LOCAL_GATEWAY=1`, such a
 `Server` instead has a worker process, which gets all its sessions (`tests.local_gateway_sessions`). With `PORTABLE=1`,
 every `Server` runs on the portable operating system layer (`tests.portable`).
@@ -89,9 +89,10 @@ class Server(NodeProcess):
         self.may_fork = True
         self.log_offset = 0
         self.behind: ScaleOut | None = None
-        if os.environ.get("SCALE_OUT") and not {"roles", "members"} & set(settings):
+        is_plain = not {"roles", "members", "workers"} & set(settings)
+        if is_plain and os.environ.get("SCALE_OUT"):
             self.become_gateway()
-        elif os.environ.get("LOCAL_GATEWAY") and not {"roles", "members", "workers"} & set(settings):
+        elif is_plain and os.environ.get("LOCAL_GATEWAY"):
             self.settings["workers"], self.module = "2", "tests.local_gateway_sessions"
 
     def become_gateway(self) -> ScaleOut:
