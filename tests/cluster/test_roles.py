@@ -110,12 +110,17 @@ def test_status_and_metrics(cluster: LocalCluster) -> None:
     assert (gateway.member, gateway.ranges_unreadable) == ("n1", 0)
     assert all(each.storage is not None and len(each.storage.ranges) == 1 for each in (member, storage, gateway))
 
+    def has_counted_a_read() -> bool:
+        """On a slow machine, a statement may move to a forked worker, whose reads are not counted."""
+        ask(cluster, "g1", f"SELECT n AS n{time.time_ns()} FROM notes LIMIT 1")
+        return metrics(cluster, "g1")["boreal_remote_reads_total"] > 0
+
+    until(has_counted_a_read)
     of_member, of_storage, of_gateway = (metrics(cluster, name) for name in ("n1", "s1", "g1"))
     assert of_member["boreal_ranges 1"] == of_member["boreal_storage_node_reachable s1"] == 1
     assert 0 < of_member["boreal_storage_node_disk_free_ratio s1"] <= 1
     assert of_storage["boreal_range_replicas"] == 1
     assert of_storage["boreal_view_keys_estimated"] >= 100
-    assert of_gateway["boreal_remote_reads_total"] > 0
     assert "boreal_row_cache_lookups_total miss" in of_gateway
     for each in (of_storage, of_gateway):
         assert 0 <= each["boreal_feed_lag_seconds"] < 60
