@@ -33,6 +33,7 @@ from deploy.server.monitoring.status import fetch_status
 from deploy.server.node.memory import with_memory_shares
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.cancellation import NODE_SHIFT
+from journal.channel import SILENT_SECONDS
 from loadtest.compare import check_totals, run
 from loadtest.postgresql import client
 from loadtest.target import Target, free_port
@@ -614,7 +615,8 @@ def test_a_stalled_main_process_keeps_the_locks(pause_seconds: int) -> None:
             main.suspend()
             time.sleep(pause_seconds)
             main.resume()
-            eventually(lambda: all(map(commits, probes)))  # After a long pause, the workers must reconnect.
+            if pause_seconds > SILENT_SECONDS:  # The workers must reconnect.
+                eventually(lambda: all(map(commits, probes)))
             waiting = pool.submit(each[2].execute, "UPDATE held SET n = n + 1")
             while not value(each[0], "SELECT pg_blocking_pids(%s)", each[2].info.backend_pid):
                 assert not waiting.done()
