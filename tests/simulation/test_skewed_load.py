@@ -20,6 +20,7 @@ from unittest.mock import patch
 import pytest
 
 from storage.ranges import load, placer
+from storage.ranges.range_map import RangeMap
 from storage.ranges.storage_node import StorageNode
 from tests.simulation import run, scale_out
 from tests.simulation.scale_out import ScaleOut
@@ -64,14 +65,23 @@ async def _scenario(nodes: ScaleOut, client: SqlClient) -> None:
     count = len(nodes.range_map.ranges)
     await asyncio.sleep(PERIOD_SECONDS)  # The measured load lags, and may still cause a split.
     assert cluster.counts["merges"] == changes[-1][2]
-    splits = cluster.counts["splits"]
-    for _ in range(9):  # the other clients keep a few ranges warm
+    on_map, merged, split_again = nodes.on_map, set[bytes](), set[bytes]()
+
+    def watched(before: RangeMap, after: RangeMap) -> None:
+        on_map(before, after)
+        old, new = ({each.low for each in one.ranges} for one in (before, after))
+        split_again.update(merged & {before.find(low).low for low in new - old})
+        merged.update(after.find(low).low for low in old - new)
+
+    nodes.on_map = watched
+    for _ in range(9):  # The other clients keep a few ranges warm, which may be split.
         await asyncio.sleep(PERIOD_SECONDS)
         print(f"{len(nodes.range_map.ranges)} ranges, {cluster.counts['splits']} splits", flush=True)
         if len(nodes.range_map.ranges) <= count // 3:
             break
     assert len(nodes.range_map.ranges) <= count // 3
-    assert cluster.counts["splits"] == splits  # no merged range is split again
+    assert merged
+    assert not split_again
 
 
 @pytest.mark.release
