@@ -319,12 +319,13 @@ def test_a_deletion_reaches_a_host_that_crashed_during_the_adoption(tmp_path: Pa
 
 
 def test_a_copy_is_not_made_from_a_damaged_member(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3) as fleet:
+    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3, host_lost_seconds=3600) as fleet:
         source = fleet.client().create_cluster()
         fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
         (damaged, _), (other, _), _ = fleet.nodes_of(source)
         fleet.sleep()
-        (fleet.data(damaged) / "clusters" / source["identifier"] / "data/journal/identity").write_bytes(b"damage")
+        (path := fleet.data(damaged) / "clusters" / source["identifier"] / "data/journal/identity").unlink()
+        path.mkdir()  # A member with a corrupt file could be replaced before the copy begins.
         until(lambda: fleet.run(other, source, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
         copy = fleet.branch(source)
         assert fleet.nodes_of(copy)[0][0] != damaged
