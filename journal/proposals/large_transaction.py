@@ -222,6 +222,8 @@ class LargeTransaction:
         # committed in the meantime.
         header = msgspec.structs.replace(header, snapshot=await self._replica.renewed(header))
         verdict = await self._replica.submit(header)
+        if verdict.outcome in (Outcome.MALFORMED, Outcome.TOO_OLD):
+            return self._refused or verdict  # A fragment may have been refused while the proposal was on its way.
         for _ in range(_STAGING_STEPS_MAX if verdict.committed else 0):
             if not self.is_view_flushing():
                 break

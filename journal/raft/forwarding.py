@@ -12,6 +12,9 @@ The verdict is UNKNOWN only if neither happens in time: within `unknown_after_se
 without a leader, which means that this node is partitioned. A rejection by the leader, or a connection on which nothing
 could be sent, shows immediately that the proposal was not ordered.
 
+**A rejection applies to one attempt.** The caller may submit a rejected proposal again, and a former leader's rejection
+may arrive after that. It therefore names the frame. The rejection of a fragment never decides a proposal.
+
 **Bounds.** Undecided proposals are limited in number and total size; further ones get OVERLOADED. Fragments of large
 transactions are limited in total size, and their senders wait until earlier fragments have been applied on this node.
 On the leader, forwarded proposals count toward the same limits as local ones.
@@ -22,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
+from itertools import count
 
 from journal.errors import NodeFatal
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_entry, decode_proposal
@@ -36,17 +40,17 @@ FRAME_BYTES_MAX = 1 << 20
 FRAME_ITEMS_MAX = 1024
 
 
-_NOT_SENT = 1 << 62
+_NOT_SENT = (1 << 62, 0)
 
 
 class _Undecided:
     """A forwarded proposal that has no verdict yet."""
 
-    __slots__ = ("callbacks", "since", "size", "term")
+    __slots__ = ("callbacks", "sent_in", "since", "size")
 
     def __init__(self, since: float, size: int, callback: Callback) -> None:
         self.since = since
-        self.term = _NOT_SENT
+        self.sent_in = _NOT_SENT  # (term, `Forward.number`)
         self.size = size
         self.callbacks = [callback]
 
@@ -78,7 +82,7 @@ class Forwarder:
         self._leader = leader
         self._term = term
         self._outbox: list[ForwardedProposal] = []
-        self._scheduled = False
+        self._numbers = count(1)
         self._bytes = 0
         self.undecided: dict[int, _Undecided] = {}
         self.fragment_bytes = 0
@@ -132,11 +136,22 @@ class Forwarder:
     def refuse(self, txids: Iterable[int], verdict: Verdict) -> None:
         """Stop tracking these transactions and send `verdict` to their proposal and fragment callbacks."""
         for txid in txids:
-            refused = self._fragment_refused.get(txid)
-            if refused is not None:
-                self._loop.call_soon(refused[2], verdict)
+            self._refuse_fragments(txid, verdict)
             for callback in self.take(txid):
                 self._loop.call_soon(callback, verdict)
+
+    def on_refusal(self, number: int, txids: Iterable[int], verdict: Verdict) -> None:
+        """Send `verdict` to the proposals of these transactions in frame `number`, or with 0 to their fragments."""
+        for txid in txids:
+            if not number:
+                self._refuse_fragments(txid, verdict)
+            elif txid in self.undecided and self.undecided[txid].sent_in[1] == number:
+                self.refuse([txid], verdict)
+
+    def _refuse_fragments(self, txid: int, verdict: Verdict) -> None:
+        if (refused := self._fragment_refused.get(txid)) is not None:
+            self._loop.call_soon(refused[2], verdict)
+        self._forget_fragments(txid)
 
     def refuse_all(self, verdict: Verdict) -> None:
         """Send `verdict` to all tracked transactions."""
@@ -149,7 +164,7 @@ class Forwarder:
         transaction is kept if all its fragments have arrived or its proposal is in flight in this term. The log then
         decides its outcome.
         """
-        lost = [txid for txid, undecided in self.undecided.items() if undecided.term < term]
+        lost = [txid for txid, undecided in self.undecided.items() if undecided.sent_in[0] < term]
         lost += [
             txid
             for txid, (_, sent_in, _) in self._fragment_refused.items()
@@ -176,13 +191,11 @@ class Forwarder:
             self.fragment_bytes -= sum(sizes.values())
 
     def _send(self, parcel: ForwardedProposal) -> None:
-        self._outbox.append(parcel)
-        if not self._scheduled:
-            self._scheduled = True
+        if not self._outbox:
             self._loop.call_soon(self._flush)
+        self._outbox.append(parcel)
 
     def _flush(self) -> None:
-        self._scheduled = False
         parcels, self._outbox = self._outbox, []
         leader = self._leader()
         start = size = 0
@@ -191,20 +204,17 @@ class Forwarder:
                 self._flush_some(leader, parcels[start:place])
                 start, size = place, 0
             size += len(parcel.data)
-        if start < len(parcels):
-            self._flush_some(leader, parcels[start:])
+        self._flush_some(leader, parcels[start:])
 
     def _flush_some(self, leader: str | None, parcels: list[ForwardedProposal]) -> None:
-        term = self._term()
+        sent_in = term, number = self._term(), next(self._numbers)
         for parcel in parcels:
-            undecided = self.undecided.get(parcel.txid)
-            if undecided is not None:
-                undecided.term = term
-        if leader is None or not self._post(leader, Forward(term, parcels)):
-            self.refuse(
-                {parcel.txid: None for parcel in parcels},
-                Verdict(Outcome.NOT_LEADER, reason=f"the leader {leader or '(not known)'} cannot be reached"),
-            )
+            if parcel.is_proposal and (undecided := self.undecided.get(parcel.txid)):
+                undecided.sent_in = sent_in
+        if leader is None or not self._post(leader, Forward(term, parcels, number)):
+            verdict = Verdict(Outcome.NOT_LEADER, reason=f"the leader {leader or '(not known)'} cannot be reached")
+            for parcel in parcels:
+                self.on_refusal(number if parcel.is_proposal else 0, [parcel.txid], verdict)
 
 
 class Refusals:
@@ -213,19 +223,19 @@ class Refusals:
     def __init__(self, loop: asyncio.AbstractEventLoop, post: Post) -> None:
         self._loop = loop
         self._post = post
-        self._refused: dict[tuple[str, int, str], list[int]] = {}
+        self._refused: dict[tuple[str, int, int, str], list[int]] = {}
 
-    def refuse(self, name: str, txid: int, verdict: Verdict) -> None:
-        """Queue a rejection for the peer `name`. Rejections from one event loop iteration are sent together."""
+    def refuse(self, name: str, number: int, txid: int, verdict: Verdict) -> None:
+        """Queue a `Refusal` for the peer `name`. Those from one event loop iteration are sent together."""
         if not self._refused:
             self._loop.call_soon(self._flush)
-        self._refused.setdefault((name, int(verdict.outcome), verdict.reason), []).append(txid)
+        self._refused.setdefault((name, number, int(verdict.outcome), verdict.reason), []).append(txid)
 
     def _flush(self) -> None:
         refused, self._refused = self._refused, {}
-        for (name, outcome, reason), txids in refused.items():
+        for (name, number, outcome, reason), txids in refused.items():
             # If the rejection cannot be delivered, the proposer eventually times out with UNKNOWN.
-            self._post(name, Refusal(txids, outcome, reason))
+            self._post(name, Refusal(txids, outcome, reason, number))
 
 
 REFUSALS = frozenset({Outcome.NOT_LEADER, Outcome.OVERLOADED, Outcome.DISK_FULL})

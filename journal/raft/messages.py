@@ -30,24 +30,30 @@ class ForwardedProposal(msgspec.Struct, array_like=True, gc=False):
 
 
 class Forward(msgspec.Struct, array_like=True, tag=1):
-    """A follower's request to order these items in sequence. Only the leader of `term` may order them."""
+    """A follower's request to order these items in sequence. Only the leader of `term` may order them.
+
+    The follower numbers its requests from 1.
+    """
 
     term: int
     parcels: list[ForwardedProposal]
+    number: int
 
 
 class Refusal(msgspec.Struct, array_like=True, tag=2):
-    """The leader's reply that forwarded transactions were not ordered and never will be.
+    """The leader's reply that forwarded items were not ordered and never will be.
 
     Attributes:
         txids: The transaction ids.
         outcome: The cause, as an `Outcome` value.
         reason: A human-readable explanation.
+        number: That of the `Forward` whose proposals are refused, or 0 if the items are not proposals.
     """
 
     txids: list[int]
     outcome: int
     reason: str
+    number: int
 
 
 class ReadRequest(msgspec.Struct, array_like=True, tag=3):

@@ -50,7 +50,7 @@ from journal.raft.messages import History, SideMessage, decode_message, encode_m
 
 logger = logging.getLogger(__name__)
 
-PROTOCOL_VERSION = 11
+PROTOCOL_VERSION = 12
 """Nodes with different versions refuse each other, because they could reach different verdicts."""
 FULL_STOP = "builds before 0.2.0 need a full stop, as does any change of protocol: stop all nodes to upgrade"
 CHANNEL = "channel"

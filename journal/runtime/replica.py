@@ -539,7 +539,8 @@ class Replica:
         if isinstance(message, Forward):
             self.proposer.on_forward(name, message)
         elif isinstance(message, Refusal):
-            self.forwarder.refuse(message.txids, Verdict(Outcome(message.outcome), reason=message.reason))
+            verdict = Verdict(Outcome(message.outcome), reason=message.reason)
+            self.forwarder.on_refusal(message.number, message.txids, verdict)
         elif isinstance(message, ReadRequest):
             self.reads.barriers.on_request(name, message)
         elif isinstance(message, ReadAnswer):

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 import pytest
@@ -181,6 +182,57 @@ def test_leader_overload_is_reported_to_the_proposer() -> None:
     run(main())
 
 
+def hold(replica: Replica, kind: type) -> asyncio.Queue[Callable[[], None]]:
+    """Delay the messages of a kind that reach a replica, and return the functions that deliver them."""
+    deliver, held = replica.transport.on_side_message, asyncio.Queue[Callable[[], None]]()
+    replica.transport.on_side_message = lambda name, message: (
+        held.put_nowait(partial(deliver, name, message)) if isinstance(message, kind) else deliver(name, message)
+    )
+    return held
+
+
+@pytest.mark.parametrize("item", ["proposal", "fragment"])
+def test_a_former_leaders_refusal_does_not_answer_the_retry(item: str) -> None:
+    async def work(cluster: Cluster) -> None:
+        follower, successor = await cluster.followers()
+        former = await cluster.leader()
+        attempts, retries, refusals = hold(former, Forward), hold(successor, Forward), hold(follower, Refusal)
+        verdicts, proposal = asyncio.Queue[Verdict](), put(1, 0, b"key")
+        if item == "proposal":
+            follower.propose(proposal, verdicts.put_nowait)
+        else:
+            await follower.proposer.enqueue_fragment(Fragment(1, 0, 0, 0, 1, 1, [], b"x", []), verdicts.put_nowait)
+        deliver_attempt = await attempts.get()
+        former.members.transfer(successor.settings.name)
+        assert (await verdicts.get()).outcome is Outcome.NOT_LEADER
+        follower.propose(proposal, verdicts.put_nowait)
+        deliver_retry = await retries.get()
+        deliver_attempt()
+        (await refusals.get())()
+        deliver_retry()
+        await cluster.agree(1)
+        assert (await verdicts.get()).committed
+
+    three(work, election_seconds_min=2.0, election_seconds_max=2.5)
+
+
+def test_a_fragment_that_is_refused_after_the_proposal_was_sent_gives_its_reason() -> None:
+    async def work(cluster: Cluster) -> None:
+        follower, leader = (await cluster.followers())[0], await cluster.leader()
+        frames, large = hold(leader, Forward), follower.begin_large(1, 0)
+        assert await large.add([(PREFIX + b"key", b"x", 0)])
+        deliver_fragment = await frames.get()
+        verdict = asyncio.ensure_future(large.commit(Proposal(1, 0)))
+        deliver_proposal = await frames.get()
+        deliver_fragment()
+        leader.queue.refuse(Verdict(Outcome.DISK_FULL))
+        deliver_proposal()
+        assert (await verdict).outcome is Outcome.DISK_FULL
+        assert follower.forwarder.fragment_bytes == 0
+
+    three(work, election_seconds_min=2.0, election_seconds_max=2.5)
+
+
 # ---- the forwarder in isolation ----
 
 
@@ -223,6 +275,19 @@ def test_proposals_of_one_loop_iteration_share_frames_of_bounded_size() -> None:
         await asyncio.sleep(0)
         assert [len(message.parcels) for _, message in sent.frames[-2:] if isinstance(message, Forward)] == [1, 1]
         assert answers == []
+
+    run(work())
+
+
+def test_an_entry_that_cannot_be_sent_does_not_refuse_the_proposal_before_it() -> None:
+    async def work() -> None:
+        sent = Sent()
+        sent.forwarder.propose(1, b"x", collect([]))
+        await asyncio.sleep(0)
+        sent.works = False
+        sent.forwarder.send_entry(1, b"x")
+        await asyncio.sleep(0)
+        assert list(sent.forwarder.undecided) == [1]
 
     run(work())
 
@@ -334,7 +399,6 @@ def test_leader_rejects_malformed_forwarded_data() -> None:
     ]:
         with pytest.raises(ValueError, match="."):
             unpack(txid, is_proposal, data)
-    assert Refusal([1], 6, "x").txids == [1]
 
 
 def test_proposal_forwarded_for_an_earlier_term_is_not_ordered_in_a_later_one() -> None:
