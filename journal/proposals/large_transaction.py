@@ -360,4 +360,5 @@ class LargeTransaction:
         self._refused = self._refused or refused
 
     def _refuse(self, verdict: Verdict) -> None:
-        self._refused = self._refused or verdict
+        # Fragments alone commit nothing, so their loss does not make the transaction's outcome unknown.
+        self._refused = self._refused or (_LOST if verdict.outcome is Outcome.UNKNOWN else verdict)

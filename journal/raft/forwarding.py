@@ -29,7 +29,7 @@ from itertools import count
 
 from journal.errors import NodeFatal
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_entry, decode_proposal
-from journal.raft.messages import Forward, ForwardedProposal, Refusal, SideMessage
+from journal.raft.messages import Forward, ForwardedProposal, FrameId, Refusal, SideMessage
 from journal.settings import ReplicaSettings
 
 logger = logging.getLogger(__name__)
@@ -46,11 +46,11 @@ _NOT_SENT = (1 << 62, 0)
 class _Undecided:
     """A forwarded proposal that has no verdict yet."""
 
-    __slots__ = ("callbacks", "sent_in", "since", "size")
+    __slots__ = ("callbacks", "frame", "since", "size")
 
     def __init__(self, since: float, size: int, callback: Callback) -> None:
         self.since = since
-        self.sent_in = _NOT_SENT  # (term, `Forward.number`)
+        self.frame: FrameId = _NOT_SENT
         self.size = size
         self.callbacks = [callback]
 
@@ -122,7 +122,7 @@ class Forwarder:
         if sizes is not None:
             self.fragment_bytes -= sizes.pop(fragment.number, 0)
             if not sizes:
-                del self._fragments[fragment.txid]
+                self._forget_fragments(fragment.txid)
 
     def take(self, txid: int) -> list[Callback]:
         """Stop tracking a decided transaction and return the callbacks that wait for its verdict."""
@@ -140,12 +140,12 @@ class Forwarder:
             for callback in self.take(txid):
                 self._loop.call_soon(callback, verdict)
 
-    def on_refusal(self, number: int, txids: Iterable[int], verdict: Verdict) -> None:
-        """Send `verdict` to the proposals of these transactions in frame `number`, or with 0 to their fragments."""
+    def on_refusal(self, frame: FrameId | None, txids: Iterable[int], verdict: Verdict) -> None:
+        """Send `verdict` to the proposals of these transactions in this frame, or with None to their fragments."""
         for txid in txids:
-            if not number:
+            if frame is None:
                 self._refuse_fragments(txid, verdict)
-            elif txid in self.undecided and self.undecided[txid].sent_in[1] == number:
+            elif txid in self.undecided and self.undecided[txid].frame == frame:
                 self.refuse([txid], verdict)
 
     def _refuse_fragments(self, txid: int, verdict: Verdict) -> None:
@@ -164,25 +164,26 @@ class Forwarder:
         transaction is kept if all its fragments have arrived or its proposal is in flight in this term. The log then
         decides its outcome.
         """
-        lost = [txid for txid, undecided in self.undecided.items() if undecided.sent_in[0] < term]
+        lost = [txid for txid, undecided in self.undecided.items() if undecided.frame[0] < term]
         lost += [
             txid
             for txid, (_, sent_in, _) in self._fragment_refused.items()
-            if sent_in < term and txid in self._fragments and txid not in self.undecided
+            if sent_in < term and txid not in self.undecided
         ]
         if lost:
             self.refuse(lost, Verdict(Outcome.NOT_LEADER, reason="the leader was lost before it ordered the proposal"))
 
     def expire(self, horizon: float) -> None:
-        """Send UNKNOWN to the transactions that were forwarded before `horizon` (event loop time)."""
+        """Send UNKNOWN to the proposals and fragments that were forwarded before `horizon` (event loop time)."""
         verdict = Verdict(Outcome.UNKNOWN, reason="the leader was lost before this node learned the outcome")
         old = []
         for txid, undecided in self.undecided.items():
             if undecided.since >= horizon:
                 break
             old.append(txid)
-        old += [txid for txid, (since, _, _) in self._fragment_refused.items() if since < horizon]
         self.refuse(old, verdict)
+        for txid in [txid for txid, (since, _, _) in self._fragment_refused.items() if since < horizon]:
+            self._refuse_fragments(txid, verdict)
 
     def _forget_fragments(self, txid: int) -> None:
         self._fragment_refused.pop(txid, None)
@@ -207,14 +208,14 @@ class Forwarder:
         self._flush_some(leader, parcels[start:])
 
     def _flush_some(self, leader: str | None, parcels: list[ForwardedProposal]) -> None:
-        sent_in = term, number = self._term(), next(self._numbers)
+        frame = term, number = self._term(), next(self._numbers)
         for parcel in parcels:
             if parcel.is_proposal and (undecided := self.undecided.get(parcel.txid)):
-                undecided.sent_in = sent_in
+                undecided.frame = frame
         if leader is None or not self._post(leader, Forward(term, parcels, number)):
             verdict = Verdict(Outcome.NOT_LEADER, reason=f"the leader {leader or '(not known)'} cannot be reached")
             for parcel in parcels:
-                self.on_refusal(number if parcel.is_proposal else 0, [parcel.txid], verdict)
+                self.on_refusal(frame if parcel.is_proposal else None, [parcel.txid], verdict)
 
 
 class Refusals:
@@ -223,19 +224,19 @@ class Refusals:
     def __init__(self, loop: asyncio.AbstractEventLoop, post: Post) -> None:
         self._loop = loop
         self._post = post
-        self._refused: dict[tuple[str, int, int, str], list[int]] = {}
+        self._refused: dict[tuple[str, FrameId | None, int, str], list[int]] = {}
 
-    def refuse(self, name: str, number: int, txid: int, verdict: Verdict) -> None:
+    def refuse(self, name: str, frame: FrameId | None, txid: int, verdict: Verdict) -> None:
         """Queue a `Refusal` for the peer `name`. Those from one event loop iteration are sent together."""
         if not self._refused:
             self._loop.call_soon(self._flush)
-        self._refused.setdefault((name, number, int(verdict.outcome), verdict.reason), []).append(txid)
+        self._refused.setdefault((name, frame, int(verdict.outcome), verdict.reason), []).append(txid)
 
     def _flush(self) -> None:
         refused, self._refused = self._refused, {}
-        for (name, number, outcome, reason), txids in refused.items():
+        for (name, frame, outcome, reason), txids in refused.items():
             # If the rejection cannot be delivered, the proposer eventually times out with UNKNOWN.
-            self._post(name, Refusal(txids, outcome, reason, number))
+            self._post(name, Refusal(txids, outcome, reason, frame))
 
 
 REFUSALS = frozenset({Outcome.NOT_LEADER, Outcome.OVERLOADED, Outcome.DISK_FULL})

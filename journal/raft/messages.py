@@ -13,6 +13,8 @@ from journal.raft.free_space import UNLIMITED
 
 EntryId = tuple[int, int]
 """(term, index) of a Raft entry."""
+FrameId = tuple[int, int]
+"""(term, number) of a `Forward`."""
 
 
 class ForwardedProposal(msgspec.Struct, array_like=True, gc=False):
@@ -32,7 +34,7 @@ class ForwardedProposal(msgspec.Struct, array_like=True, gc=False):
 class Forward(msgspec.Struct, array_like=True, tag=1):
     """A follower's request to order these items in sequence. Only the leader of `term` may order them.
 
-    The follower numbers its requests from 1.
+    `term` and `number` identify the request. The numbers begin again when the follower restarts.
     """
 
     term: int
@@ -47,13 +49,13 @@ class Refusal(msgspec.Struct, array_like=True, tag=2):
         txids: The transaction ids.
         outcome: The cause, as an `Outcome` value.
         reason: A human-readable explanation.
-        number: That of the `Forward` whose proposals are refused, or 0 if the items are not proposals.
+        frame: The `Forward` whose proposals are refused, or None if the items are not proposals.
     """
 
     txids: list[int]
     outcome: int
     reason: str
-    number: int
+    frame: FrameId | None
 
 
 class ReadRequest(msgspec.Struct, array_like=True, tag=3):

@@ -21,7 +21,7 @@ from journal.event import Fragment, Outcome, Proposal, Verdict, encode_block, en
 from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback, Waiting
 from journal.raft.forwarding import Refusals, unpack
-from journal.raft.messages import Forward, ForwardedProposal
+from journal.raft.messages import Forward, ForwardedProposal, FrameId
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
 
@@ -108,7 +108,8 @@ class Proposer:
 
     def on_forward(self, name: str, message: Forward) -> None:
         """Queue the items that a peer has forwarded, and reject those that this node cannot order."""
-        queue, refuse, refusal = self._queue, partial(self._refusals.refuse, name, message.number), self._refusal()
+        frame = message.term, message.number
+        queue, refuse, refusal = self._queue, partial(self._refusals.refuse, name, frame), self._refusal()
         if message.term != self._consensus.raftCurrentTerm:
             refusal = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
         waiting, decided = queue.waiting, queue.fairness.decided
@@ -116,24 +117,24 @@ class Proposer:
         for parcel in message.parcels:
             data = parcel.data
             if refusal is not None:
-                self._refuse(name, message.number, parcel, refusal)
+                self._refuse(name, frame, parcel, refusal)
                 continue
             try:
                 proposal = unpack(parcel.txid, parcel.is_proposal, data)
             except ValueError as error:
                 logger.error("%s forwarded an invalid proposal or entry: %s", name, error)
-                self._refuse(name, message.number, parcel, Verdict(Outcome.NOT_LEADER, reason=str(error)))
+                self._refuse(name, frame, parcel, Verdict(Outcome.NOT_LEADER, reason=str(error)))
                 continue
             if self._contended and proposal is not None:
                 queue.fairness.forwarded(proposal)
-            callback = decided if proposal else partial(self._refuse, name, message.number, parcel)
+            callback = decided if proposal else partial(self._refuse, name, frame, parcel)
             queue.add(Waiting(data, proposal, callback, name, None, refuse))
             if len(waiting) >= count_max or queue.bytes_count >= bytes_max:
                 refusal = self._refusal()
         self._wake()
 
-    def _refuse(self, name: str, number: int, parcel: ForwardedProposal, verdict: Verdict) -> None:
-        self._refusals.refuse(name, number if parcel.is_proposal else 0, parcel.txid, verdict)
+    def _refuse(self, name: str, frame: FrameId, parcel: ForwardedProposal, verdict: Verdict) -> None:
+        self._refusals.refuse(name, frame if parcel.is_proposal else None, parcel.txid, verdict)
 
     def horizon(self, tick_seconds: float) -> float:
         """Return the event loop time before which undecided proposals expire, and update partition detection.

@@ -540,7 +540,7 @@ class Replica:
             self.proposer.on_forward(name, message)
         elif isinstance(message, Refusal):
             verdict = Verdict(Outcome(message.outcome), reason=message.reason)
-            self.forwarder.on_refusal(message.number, message.txids, verdict)
+            self.forwarder.on_refusal(message.frame, message.txids, verdict)
         elif isinstance(message, ReadRequest):
             self.reads.barriers.on_request(name, message)
         elif isinstance(message, ReadAnswer):

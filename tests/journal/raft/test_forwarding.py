@@ -233,6 +233,23 @@ def test_a_fragment_that_is_refused_after_the_proposal_was_sent_gives_its_reason
     three(work, election_seconds_min=2.0, election_seconds_max=2.5)
 
 
+@pytest.mark.parametrize("is_applied", [True, False])
+def test_a_pause_aborts_a_large_transaction_only_if_a_fragment_is_missing(is_applied: bool) -> None:
+    async def work(cluster: Cluster) -> None:
+        follower, leader = (await cluster.followers())[0], await cluster.leader()
+        if not is_applied:
+            hold(leader, Forward)
+        large = follower.begin_large(1, 0)
+        assert await large.add([(PREFIX + b"key", b"x", 0)])
+        if is_applied:
+            assert (await follower.submit(put(2, 0, b"after the fragment"))).committed
+        follower.forwarder.expire(asyncio.get_running_loop().time() + 1)
+        await asyncio.sleep(0)
+        assert (await large.commit(Proposal(1, 0))).outcome is (Outcome.COMMITTED if is_applied else Outcome.NOT_LEADER)
+
+    three(work, election_seconds_min=2.0, election_seconds_max=2.5)
+
+
 # ---- the forwarder in isolation ----
 
 
