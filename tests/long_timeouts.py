@@ -18,6 +18,7 @@ TIMEOUTS = {
     },
     "frontend.services.locks.cluster_manager": {"REPORT_SECONDS_MAX": 3600.0},
     "journal.channel": {"SILENT_SECONDS": 3600.0},
+    "journal.raft.disks": {"SLOW_SECONDS": 3600.0},  # A leadership transfer can fail a large transaction.
 }
 
 if __name__ == "__main__":

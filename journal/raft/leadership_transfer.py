@@ -127,7 +127,7 @@ class Transfer:
         """
         now = self._loop.time()
         if not self._consensus.is_leader:
-            self._led_since = self._slower_since = 0.0
+            self._led_since = self._slower_since = self._waits_since = 0.0
             return
         self._led_since = self._led_since or now
         quicker = self._compare_disks(now)
@@ -145,6 +145,8 @@ class Transfer:
             wanted = "" if self._is_witness(successor) or self._space.is_full(successor) else successor
         if self._consensus.is_witness and not self._is_caught_up(wanted):
             wanted = self._best_successor()
+        if not (wanted and self._has_large()):
+            self._waits_since = 0.0  # A wait that ends without a transfer must not shorten the next one.
         if wanted and self._is_caught_up(wanted) and not self._reason_against(wanted) and not self._waits(now):
             self._tried_at = now
             if quicker:

@@ -27,6 +27,7 @@ import psycopg
 import pytest
 
 from loadtest.target import free_port
+from tests.cluster.test_moving_consumer import wait_until
 from tests.compat.test_subscription import TYPES
 from tests.oracle import Oracle
 from tests.server import Server
@@ -388,6 +389,7 @@ def test_engine_fails_over_to_another_node(python: Path, tmp_path: Path) -> None
             changes.wait_for(1)
             cluster.kill(first.name)
             engine.kill()
+            wait_until(lambda: cluster.leader() == second.name)  # An election fails a large transaction.
             insert(connection, range(LARGE, 2 * LARGE))
             engine.properties["database.port"] = str(second.pg_port)
             engine.start()

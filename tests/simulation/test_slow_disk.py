@@ -85,23 +85,44 @@ def test_slow_leader_transfers_leadership(seed: int) -> None:
     play(story, seed)
 
 
-def test_slow_leader_finishes_a_large_transaction_before_transferring_leadership() -> None:
+async def load(node: SimulatedNode, seconds: float) -> bool:
+    """Send the fragments of one transaction for `seconds`, and return whether it has committed."""
+
+    async def slowly() -> AsyncIterator[list[Write]]:
+        for number in range(round(seconds / 0.3)):
+            yield [(b"load %d" % number, b"x", int(WriteKind.INSERT))]
+            await asyncio.sleep(0.3)
+
+    assert node.replica is not None
+    header = Proposal(node.replica.transaction_ids.next(), node.replica.frontier.commit_ts)
+    return (await node.replica.propose_large(header, slowly())).committed
+
+
+@pytest.mark.parametrize("has_waited_before", [False, True])
+def test_slow_leader_finishes_a_large_transaction_before_transferring_leadership(has_waited_before: bool) -> None:
     """The transaction lasts longer than slow-disk detection takes, and a leadership transfer would lose it."""
 
     async def story(stage: Stage) -> None:
         old = await stage.started()
-        assert old.replica is not None
-
-        async def slowly() -> AsyncIterator[list[Write]]:
-            for number in range(40):
-                yield [(b"load %d" % number, b"x", int(WriteKind.INSERT))]
-                await asyncio.sleep(0.3)
-
+        if has_waited_before:  # The disk recovers during that wait, so no transfer follows.
+            old.pace.seconds = SLOW_SECONDS
+            stage.cluster.loop.call_later(8, setattr, old.pace, "seconds", GOOD_SECONDS)
+            assert await load(old, 20)
+            await asyncio.sleep(60)
+            assert await stage.leader() is old
         old.pace.seconds = SLOW_SECONDS
-        txid = old.replica.transaction_ids.next()
-        verdict = await old.replica.propose_large(Proposal(txid, old.replica.frontier.commit_ts), slowly())
-        assert verdict.committed
+        assert await load(old, 12)
         await commits(stage, stage.others(old)[0], 12)
+        assert await stage.leader() is not old
+
+    play(story, 1)
+
+
+def test_slow_leader_does_not_wait_for_a_large_transaction_forever() -> None:
+    async def story(stage: Stage) -> None:
+        old = await stage.started()
+        old.pace.seconds = SLOW_SECONDS
+        assert not await load(old, 80)
         assert await stage.leader() is not old
 
     play(story, 1)
