@@ -71,8 +71,11 @@ class Decoder:
 
 
 def converge(cluster: LocalCluster) -> list[str]:
-    """Wait until every node has every event. Return a list of problems, which is empty on success."""
-    deadline = time.monotonic() + CONVERGE_SECONDS_MAX
+    """Wait until every node has every event so far. Return a list of problems, which is empty on success.
+
+    Ranges keep moving, which adds events, so nodes that are asked in turn may never report the same position.
+    """
+    deadline, goal = time.monotonic() + CONVERGE_SECONDS_MAX, 0
     while True:
         statuses = [cluster.status(node.name, CONVERGE_SECONDS_MAX) for node in cluster.nodes]
         found = [
@@ -80,10 +83,13 @@ def converge(cluster: LocalCluster) -> list[str]:
             for status in statuses
             if status is not None
         ]
-        if len(found) == len(cluster.nodes) and len(set[int]().union(*found)) == 1:
-            return []
+        if len(found) == len(cluster.nodes):
+            positions = set[int]().union(*found)
+            goal = goal or max(positions)
+            if min(positions) >= goal:
+                return []
         if time.monotonic() > deadline:
-            return [f"positions (journal, view) differ {CONVERGE_SECONDS_MAX:g} s after the end: {found}"]
+            return [f"positions (journal, view) have not reached {goal} in {CONVERGE_SECONDS_MAX:g} s: {found}"]
         time.sleep(0.05)
 
 
