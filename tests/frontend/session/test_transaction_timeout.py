@@ -6,6 +6,8 @@ PostgreSQL 16 lacks the setting, so the expectations come from the manual of Pos
 from __future__ import annotations
 
 import contextlib
+import os
+import socket
 import time
 
 import psycopg
@@ -28,10 +30,17 @@ ENDED = psycopg.errors.TransactionTimeout, psycopg.OperationalError
     ids=["one statement", "many statements", "a longer statement timeout", "after COMMIT in a routine"],
 )
 def test_a_long_transaction_ends_its_session(boreal: Server, statements: list[str]) -> None:
-    with psycopg.connect(boreal.dsn, autocommit=True, options="-c transaction_timeout=100ms") as connection:
+    with (
+        psycopg.connect(boreal.dsn, autocommit=True, options="-c transaction_timeout=100ms") as connection,
+        socket.socket(fileno=os.dup(connection.fileno())) as copy,
+    ):
         with pytest.raises(psycopg.errors.TransactionTimeout if len(statements) == 1 else ENDED):
             list(map(connection.execute, statements))
-        assert connection.broken
+        # The server must close the socket. psycopg can raise an error before it marks the connection as broken.
+        copy.settimeout(60)
+        with contextlib.suppress(ConnectionError):
+            while copy.recv(4096):
+                pass
 
 
 def test_an_idle_transaction_loses_its_locks(boreal: Server) -> None:
