@@ -63,7 +63,8 @@ CREATE TRIGGER same BEFORE UPDATE ON letter FOR EACH ROW WHEN (OLD.id > 1) \
 EXECUTE FUNCTION suppress_redundant_updates_trigger();
 CREATE TRIGGER off BEFORE UPDATE OF body ON letter FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
 ALTER TABLE letter DISABLE TRIGGER off;
-CREATE POLICY few ON letter AS RESTRICTIVE FOR SELECT TO postgres USING (id < 100);
+-- psql lists policies in the order of their creation or of their names, depending on the plan, so these must agree.
+CREATE POLICY sample ON letter AS RESTRICTIVE FOR SELECT TO postgres USING (id < 100);
 CREATE VIEW recent AS SELECT id, total FROM purchase;
 CREATE VIEW busy AS SELECT customer, count(*) AS purchases FROM purchase GROUP BY customer;
 CREATE SEQUENCE counter START 5 INCREMENT 5 MAXVALUE 1000 CYCLE;
