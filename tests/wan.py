@@ -10,10 +10,12 @@ from deploy.server.sandbox.faults import Delay, Wan
 from deploy.server.sandbox.local_cluster import LocalCluster
 
 SMALL_WAN: Wan = dict.fromkeys(itertools.combinations(range(9), 2), Delay(out_us=1000, back_us=2000, jitter_us=1000))
+DISTANT_WAN: Wan = dict.fromkeys(SMALL_WAN, Delay(out_us=30_000, back_us=50_000, jitter_us=2000))
+"""A round trip of 80 ms, as between the coasts of a continent."""
 
 
-def make_regions(directory: Path, **options: Any) -> LocalCluster:
-    """Return `LocalCluster.make` with `SMALL_WAN` between its regions."""
+def make_regions(directory: Path, wan: Wan = SMALL_WAN, **options: Any) -> LocalCluster:
+    """Return `LocalCluster.make` with these delays between its regions."""
     cluster = LocalCluster.make(directory, **options)
-    cluster.set_wan(SMALL_WAN)
+    cluster.set_wan(wan)
     return cluster

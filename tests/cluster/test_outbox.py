@@ -17,7 +17,7 @@ import pytest
 from deploy.server.sandbox.local_cluster import LocalCluster
 from frontend.services.transaction_registry import GONE_POLLS
 from tests.cluster.test_three_regions import connect, eventually, full_nodes, lead, value
-from tests.wan import make_regions
+from tests.wan import DISTANT_WAN, make_regions
 
 ROWS, WRITERS, ROWS_PER_TRANSACTION = 50_000, 20, 10
 XMIN = "pg_snapshot_xmin(pg_current_snapshot())"
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    made = make_regions(tmp_path)
+    made = make_regions(tmp_path, DISTANT_WAN)
     try:
         for node in made.nodes:
             made.start(node.name)

@@ -18,7 +18,7 @@ import pytest
 
 from tests.cluster.test_three_regions import full_nodes, lead
 from tests.products.products import PRODUCTS, missing_program, run_program
-from tests.wan import make_regions
+from tests.wan import DISTANT_WAN, make_regions
 
 URL = "postgresql://postgres@127.0.0.1:{}/postgres"
 
@@ -63,7 +63,7 @@ def test_nothing_is_missing_after_the_loss_of_a_region(name: str, tmp_path: Path
     [product] = [each for each in PRODUCTS if each.name == name]
     if missing := missing_program(product):
         pytest.skip(f"{name} needs {missing}")
-    cluster = make_regions(tmp_path)
+    cluster = make_regions(tmp_path, DISTANT_WAN)
     try:
         for node in cluster.nodes:
             cluster.start(node.name)
