@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
+from typing import ParamSpec, TypeVar
 
 from journal import system
+
+Paths = ParamSpec("Paths")
+Loaded = TypeVar("Loaded")
+
+LOAD_ATTEMPTS_MAX = 5
 
 
 def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
@@ -29,6 +37,35 @@ def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
         os.unlink(temporary)
         raise
     fsync_directory(path.parent)
+
+
+def retried_if_replaced(load: Callable[Paths, Loaded]) -> Callable[Paths, Loaded]:
+    """Decorate a function whose positional arguments are files, so that it runs again if one is replaced meanwhile.
+
+    `replace_file` is atomic only for a reader that opens the file once, and OpenSSL opens it for each item that it
+    loads. The result or error of the last of `LOAD_ATTEMPTS_MAX` attempts is final.
+    """
+
+    @functools.wraps(load)
+    def retrying(*paths: Paths.args, **options: Paths.kwargs) -> Loaded:
+        for _ in range(LOAD_ATTEMPTS_MAX - 1):
+            before = _versions(paths)
+            try:
+                loaded = load(*paths, **options)
+            except Exception:
+                if _versions(paths) == before:
+                    raise
+            else:
+                if _versions(paths) == before:
+                    return loaded
+        return load(*paths, **options)
+
+    return retrying
+
+
+def _versions(paths: tuple[object, ...]) -> list[tuple[int, int]]:
+    found = [os.stat(each) for each in paths if isinstance(each, str | Path) and os.path.exists(each)]
+    return [(each.st_ino, each.st_mtime_ns) for each in found]
 
 
 def fsync_directory(path: Path | str) -> None:

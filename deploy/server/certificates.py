@@ -30,7 +30,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from journal.durable_files import replace_file
+from journal.durable_files import replace_file, retried_if_replaced
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -326,6 +326,7 @@ def _make(
         copy.write_bytes(certificate_file.read_bytes())
 
 
+@retried_if_replaced
 def peer_contexts(ca_file: str, certificate_file: str, key_file: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Return (server context, client context) for mutual TLS between members.
 

@@ -19,6 +19,8 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
+from journal.durable_files import retried_if_replaced
+
 ALPN = "postgresql"
 FIRST_BYTE = 0x16
 """The first byte of a TLS handshake record. A startup packet that began with it would exceed the length limit."""
@@ -40,6 +42,7 @@ class ServerTls:
     end_point: bytes | None
 
 
+@retried_if_replaced
 def load_server_tls(
     certificate_file: Path | str, key_file: Path | str, client_ca_file: Path | str | None = None
 ) -> ServerTls:

@@ -6,6 +6,7 @@ Method: real TLS handshakes over memory buffers, with certificates from the same
 from __future__ import annotations
 
 import datetime
+import hashlib
 import os
 import ssl
 import subprocess
@@ -14,6 +15,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from deploy.server import certificates
 from deploy.server.certificates import (
@@ -24,7 +26,7 @@ from deploy.server.certificates import (
     peer_contexts,
     renew_peer_contexts,
 )
-from frontend.wire.tls import TlsChannel, load_server_tls
+from frontend.wire.tls import ServerTls, TlsChannel, load_server_tls
 
 ROOT = Path(__file__).parents[3]
 
@@ -159,17 +161,17 @@ def test_the_commands(tmp_path: Path) -> None:
 
 def test_the_local_ca_cannot_vouch_for_other_hosts(tmp_path: Path) -> None:
     files = certificates.ensure_local_tls(tmp_path / "local", ["*.dsql.test"])
-    _shake_hands(files.certificate_file, files.key_file, files.bundle_file, "abc.dsql.test")
+    _shake_hands(load_server_tls(files.certificate_file, files.key_file), files.bundle_file, "abc.dsql.test")
     certificates.make_node("bank.test", ["10.0.0.1"], tmp_path / "local", tmp_path)
     for host in ("bank.test", "10.0.0.1"):
         with pytest.raises(ssl.SSLCertVerificationError, match="permitted subtree violation"):
-            _shake_hands(tmp_path / "bank.test.pem", tmp_path / "bank.test.key", files.ca_file, host)
+            _shake_hands(load_server_tls(tmp_path / "bank.test.pem", tmp_path / "bank.test.key"), files.ca_file, host)
 
 
 def test_local_certificates_are_renewed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def ensure(host: str = "a.test") -> tuple[bytes, bytes]:
         files = certificates.ensure_local_tls(tmp_path, [host])
-        _shake_hands(files.certificate_file, files.key_file, files.ca_file, host)
+        _shake_hands(load_server_tls(files.certificate_file, files.key_file), files.ca_file, host)
         return files.ca_file.read_bytes(), files.certificate_file.read_bytes()
 
     with monkeypatch.context() as patch:
@@ -199,15 +201,43 @@ def test_a_start_with_a_wrong_clock_does_no_lasting_harm(
             certificates.ensure_local_tls(tmp_path, ["a.test"], shared)
         certificates.ensure_local_tls(tmp_path, ["a.test"], shared)
         for trusted in (of_client, files.ca_file):
-            _shake_hands(files.certificate_file, files.key_file, trusted, "a.test")
+            _shake_hands(load_server_tls(files.certificate_file, files.key_file), trusted, "a.test")
 
 
-def _shake_hands(certificate: Path, key: Path, trusted: Path, host: str) -> None:
-    """Run a TLS handshake in memory. Raise ssl.SSLError if the client does not accept the server as `host`."""
-    server, incoming, outgoing = TlsChannel(load_server_tls(certificate, key).context), ssl.MemoryBIO(), ssl.MemoryBIO()
+def _shake_hands(tls: ServerTls, trusted: Path, host: str) -> bytes:
+    """Return the server's certificate in DER. Raise ssl.SSLError if a client does not accept the server as `host`."""
+    server, incoming, outgoing = TlsChannel(tls.context), ssl.MemoryBIO(), ssl.MemoryBIO()
     client = ssl.create_default_context(cafile=trusted).wrap_bio(incoming, outgoing, server_hostname=host)
     with pytest.raises(ssl.SSLWantReadError):
         client.do_handshake()
     server.receive(outgoing.read())
     incoming.write(server.outgoing())
     client.do_handshake()
+    return client.getpeercert(binary_form=True) or b""
+
+
+@pytest.mark.parametrize("moment", ["before the key", "after the key"])
+def test_a_renewal_during_loading_does_not_mix_two_certificates(
+    moment: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """OpenSSL opens the file once for the certificate and once for the key, and the channel binding opens it again."""
+    file, old, load = tmp_path / "server.key", tmp_path / "old", ssl.SSLContext.load_cert_chain
+
+    def load_during_renewal(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
+        monkeypatch.undo()
+        old.write_bytes(file.read_bytes())
+        file.unlink()
+        certificates.ensure_local_tls(tmp_path, ["a.test"])
+        load(context, old, key if moment == "before the key" else old)
+
+    certificates.ensure_local_tls(tmp_path, ["a.test"])
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", load_during_renewal)
+    tls = load_server_tls(file, file)
+    served = _shake_hands(tls, tmp_path / "ca.pem", "a.test")
+    assert served == certificates.load_pair(file)[0].public_bytes(Encoding.DER)
+    assert tls.end_point == hashlib.sha256(served).digest()
+
+    monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", load_during_renewal)
+    assert _shake_hands(ServerTls(peer_contexts(*[str(file)] * 3)[0], None), tmp_path / "ca.pem", "a.test") == (
+        certificates.load_pair(file)[0].public_bytes(Encoding.DER)
+    )
