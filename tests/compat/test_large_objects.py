@@ -103,6 +103,20 @@ def test_retry_after_a_lock_wait_restores_descriptors(node: Server) -> None:
         assert value(two, "SELECT lo_get(1) || lo_get(2)") == b"onceab"
 
 
+def test_truncations_that_wait_for_a_writer_do_not_deadlock(node: Server) -> None:
+    with node.connect() as writer, node.connect() as one, node.connect() as two, ThreadPoolExecutor(2) as threads:
+        oid = value(writer, "SELECT lo_from_bytea(0, 'abcdef')")
+        writer.execute(f"BEGIN; SELECT lo_put({oid}, 0, 'x')")
+        truncate = f"SELECT lo_truncate(lo_open({oid}, 131072), 2)"
+        waiters = [threads.submit(value, each, truncate) for each in (one, two)]
+        waiting = "SELECT count(*), pg_sleep(0.01) FROM pg_locks WHERE NOT granted"
+        while not (any(each.done() for each in waiters) or value(writer, waiting) == 2):
+            pass
+        writer.execute("SELECT pg_sleep(1.5); COMMIT")  # longer than deadlock_timeout
+        assert [each.result() for each in waiters] == [0, 0]
+        assert value(writer, f"SELECT lo_get({oid})") == b"xb"
+
+
 @pytest.mark.parametrize("order", [1, -1])
 @pytest.mark.parametrize(
     "statements",

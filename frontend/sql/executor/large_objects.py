@@ -175,8 +175,11 @@ class LargeObjectWriter(LargeObjects):
 
     def truncate(self, oid: int, size_bytes: int) -> None:
         """Shorten an object, or extend it with zeros. As in PostgreSQL, the last page may be empty."""
-        if not self._lock(oid):  # Conflict with the writers of pages that the snapshot does not have.
-            self.put(self.require(oid))
+        item = self.require(oid)
+        if self._transaction.written(self._objects + oid.to_bytes(4)) is None:
+            # Conflict with the writers of pages that the snapshot does not have. Two truncations would deadlock if they
+            # took the shared lock of `_lock` first.
+            self.put(item)
         key, kept = self._page_at(oid, size_bytes), size_bytes % PAGE_BYTES
         stored = self.reader.get(key)
         page = (_decode_page(stored)[0][:kept] if stored else b"").ljust(kept, b"\0")
