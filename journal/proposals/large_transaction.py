@@ -223,7 +223,8 @@ class LargeTransaction:
         header = msgspec.structs.replace(header, snapshot=await self._replica.renewed(header))
         verdict = await self._replica.submit(header)
         if verdict.outcome in (Outcome.MALFORMED, Outcome.TOO_OLD):
-            return self._refused or verdict  # A fragment may have been refused while the proposal was on its way.
+            # A fragment may have been refused, or lost with its leader, since the checks above.
+            return self._refused or (_LOST if self._route_changed() else verdict)
         for _ in range(_STAGING_STEPS_MAX if verdict.committed else 0):
             if not self.is_view_flushing():
                 break

@@ -233,6 +233,32 @@ def test_a_fragment_that_is_refused_after_the_proposal_was_sent_gives_its_reason
     three(work, election_seconds_min=2.0, election_seconds_max=2.5)
 
 
+def test_a_fragment_that_is_lost_with_its_leader_during_commit_gives_a_leader_change(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def work(cluster: Cluster) -> None:
+        follower, successor = await cluster.followers()
+        former = await cluster.leader()
+        hold(former, Forward)
+        proposals, large, route = hold(successor, Forward), follower.begin_large(1, 0), follower.proposer.route()
+        assert await large.add([(PREFIX + b"key", b"x", 0)])
+
+        async def renew_during_transfer(header: Proposal) -> int:
+            follower.applier.is_suspended = True  # It applies the new term's first entry after it has proposed.
+            former.members.transfer(successor.settings.name)
+            while follower.proposer.route() == route:
+                await asyncio.sleep(0.01)
+            return header.snapshot
+
+        monkeypatch.setattr(follower.proposer, "renewed", renew_during_transfer)
+        verdict = asyncio.ensure_future(large.commit(Proposal(1, 0)))
+        (await proposals.get())()
+        follower.applier.is_suspended = False
+        assert (await verdict).outcome is Outcome.NOT_LEADER
+
+    three(work, election_seconds_min=2.0, election_seconds_max=2.5)
+
+
 @pytest.mark.parametrize("is_applied", [True, False])
 def test_a_pause_aborts_a_large_transaction_only_if_a_fragment_is_missing(is_applied: bool) -> None:
     async def work(cluster: Cluster) -> None:
