@@ -216,9 +216,9 @@ def _shake_hands(tls: ServerTls, trusted: Path, host: str) -> bytes:
     return client.getpeercert(binary_form=True) or b""
 
 
-@pytest.mark.parametrize("moment", ["before the key", "after the key"])
+@pytest.mark.parametrize("when", ["before the key", "after the key"])
 def test_a_renewal_during_loading_does_not_mix_two_certificates(
-    moment: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    when: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """OpenSSL opens the file once for the certificate and once for the key, and the channel binding opens it again."""
     file, old, load = tmp_path / "server.key", tmp_path / "old", ssl.SSLContext.load_cert_chain
@@ -228,7 +228,7 @@ def test_a_renewal_during_loading_does_not_mix_two_certificates(
         old.write_bytes(file.read_bytes())
         file.unlink()
         certificates.ensure_local_tls(tmp_path, ["a.test"])
-        load(context, old, key if moment == "before the key" else old)
+        load(context, old, key if when == "before the key" else old)
 
     certificates.ensure_local_tls(tmp_path, ["a.test"])
     monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", load_during_renewal)
