@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 import subprocess
+from pathlib import Path
 
 import pytest
 from psycopg.conninfo import make_conninfo
@@ -261,6 +262,18 @@ def test_created_or_restored(boreal: Server, oracle: Oracle, schema: str, statem
         assert dump(boreal, f"--schema={schema}").splitlines() == original.splitlines()
         assert run("psql", boreal, "-Atc", "SELECT count(*) FROM pg_index WHERE NOT indisvalid") == "0\n"
         run("psql", boreal, *options, script=removal)
+
+
+def test_parallel_dump(boreal: Server, oracle: Oracle, tmp_path: Path) -> None:
+    tables = [f"CREATE TABLE parallel.t{n} AS SELECT generate_series(0, {n}00) AS n;" for n in range(4)]
+    restored = []
+    for number, server in enumerate((boreal, oracle)):
+        run("psql", server, "-v", "ON_ERROR_STOP=1", script="CREATE SCHEMA parallel;" + "".join(tables))
+        run("pg_dump", server, "-n", "parallel", "-Fd", "-j2", "-f", directory := str(tmp_path / str(number)))
+        run("pg_restore", server, "--clean", "--exit-on-error", directory)
+        restored.append(dump(server, "-n", "parallel"))
+        run("psql", server, "-c", "DROP SCHEMA parallel CASCADE")
+    assert restored[0] == restored[1]
 
 
 def test_casts(boreal: Server, oracle: Oracle) -> None:

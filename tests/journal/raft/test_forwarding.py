@@ -26,6 +26,7 @@ from journal.raft.messages import Forward, Refusal, SideMessage
 from journal.runtime.replica import Replica
 from journal.settings import ReplicaSettings
 from tests.journal.cluster import PREFIX, Cluster, put, run, three
+from tests.journal.remote.test_client import until
 from tests.journal.simulated import Loss
 
 
@@ -246,8 +247,7 @@ def test_a_fragment_that_is_lost_with_its_leader_during_commit_gives_a_leader_ch
         async def renew_during_transfer(header: Proposal) -> int:
             follower.applier.is_suspended = True  # It applies the new term's first entry after it has proposed.
             former.members.transfer(successor.settings.name)
-            while follower.proposer.route() == route:
-                await asyncio.sleep(0.01)
+            await until(lambda: follower.proposer.route() != route)
             return header.snapshot
 
         monkeypatch.setattr(follower.proposer, "renewed", renew_during_transfer)
