@@ -116,7 +116,10 @@ def mcp(
     except Failure as failure:  # an editor starts this command once, and may do so before the node runs
         click.echo(f"Warning: {failure} ({failure.facts.get('message')})", err=True)
     if port is None:
-        server.build(database).run("stdio")
+        try:
+            server.build(database).run("stdio")
+        except* BrokenPipeError:
+            pass  # The client has gone, which ends the session like the end of its input.
         return
     family, shown = (socket.AF_INET6, f"[{host}]") if ":" in host else (socket.AF_INET, host)
     try:

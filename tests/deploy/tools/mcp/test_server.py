@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import re
 import subprocess
 import sys
@@ -123,6 +124,23 @@ def test_the_tasks_over_stdio(node: Server) -> None:
         assert set(agent.tools) == TOOLS
         assert {name for name, tool in agent.tools.items() if tool.annotations.destructive_hint} == {"execute", "undo"}
         run_all(agent, dsn)
+
+
+def test_a_client_that_stops_reading_is_not_reported_as_a_bug(node: Server) -> None:
+    read, write = os.pipe()
+    os.close(read)
+    hello = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
+    request = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "initialize", "params": hello}) + "\n"
+    with os.fdopen(write, "w") as output:
+        done = subprocess.run(
+            [*COMMAND, new_database(node, "unread")],
+            input=request,
+            stdout=output,
+            stderr=subprocess.PIPE,
+            text=True,
+            cwd=node.checkout,
+        )
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_the_tasks_over_http_which_needs_a_token_and_refuses_web_pages(node: Server) -> None:
