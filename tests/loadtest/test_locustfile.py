@@ -50,7 +50,7 @@ def _holds(seconds: int) -> bool:
             assert entries["SQL", name]["num_requests"] > 0
         assert all(entry["num_failures"] == 0 for entry in entries.values())
         # on a single node, conflicting writers wait instead of aborting
-        assert not any(kind == "RETRY" for kind, _ in entries)
+        assert [name for kind, name in entries if kind == "RETRY"] == []
         transfers = entries["SQL", "transfer"]["num_requests"]
         reads = sum(entries["SQL", name]["num_requests"] for name in ("browse", "look at orders"))
         shop = sum(entry["num_requests"] for (kind, name), entry in entries.items() if kind == "SQL") - transfers

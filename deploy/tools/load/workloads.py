@@ -103,7 +103,8 @@ class ShopUser(SqlUser):
     def place_order(self) -> None:
         """Order one to five products and reduce their stock."""
         customer = self.chance.randint(1, CUSTOMERS)
-        products = self.chance.sample(range(1, PRODUCTS + 1), self.chance.randint(1, 5))
+        # Two orders that lock the same products in opposite order would deadlock, as in PostgreSQL.
+        products = sorted(self.chance.sample(range(1, PRODUCTS + 1), self.chance.randint(1, 5)))
         quantities = [self.chance.randint(1, 3) for _ in products]
 
         def work(connection: Connection) -> None:
