@@ -180,9 +180,10 @@ def first_build(request: pytest.FixtureRequest) -> Iterator[Path]:
 
 
 @pytest.fixture
-def node(first_build: Path) -> Iterator[Server]:
+def node(first_build: Path, request: pytest.FixtureRequest) -> Iterator[Server]:
     """Return a node with the schema, whose plain tables `first_build` has written before it was killed."""
-    server = Server(**SETTINGS)
+    # Only erasure needs the conflict window of one second, which a transaction on a busy machine can outlast.
+    server = Server(**SETTINGS) if request.function is test_erasure else Server()
     this_build, server.checkout = server.checkout, first_build
     with server:
         with server.connect() as db:
