@@ -228,6 +228,8 @@ def text_cache(entries_max: int) -> Callable[[Function], Function]:
 def _stays(size_bytes: int) -> bool:
     """Try to offload the statement. Return True in the node if that is impossible, and False in the worker."""
     if _workers is None:
+        if size_bytes <= _bytes_max:  # The watchdog has offloaded the statement since the caller's comparison.
+            return False
         raise ValueTooLarge(size_bytes)
     _workers.offload(sys._getframe(1))
     frame: FrameType | None = sys._getframe(1)

@@ -44,6 +44,23 @@ def test_the_limit_is_allowed_and_one_more_byte_raises() -> None:
 
 
 @pytest.mark.usefixtures("serving_loop")
+@pytest.mark.parametrize("is_call", [False, True])
+def test_a_check_continues_in_a_worker_that_is_forked_during_it(monkeypatch: pytest.MonkeyPatch, is_call: bool) -> None:
+    """The watchdog's signal can arrive after the size has been compared with the node's limit."""
+    stays, size_bytes = large_values._stays, large_values.VALUE_BYTES_MAX + 1
+
+    def in_worker(size_bytes: int) -> bool:
+        large_values.disable_size_checks()
+        return stays(size_bytes)
+
+    monkeypatch.setattr(large_values, "_stays", in_worker)
+    if is_call:
+        assert large_values.call_costly(size_bytes, len, "abc") == 3
+    else:
+        large_values.check_value_size(size_bytes)
+
+
+@pytest.mark.usefixtures("serving_loop")
 @pytest.mark.parametrize(
     ("signature", "size_bytes"),
     [("unlisted(text)", 17 << 10), ("jsonb_concat(jsonb,jsonb)", 2 << 20), ("md5(text)", 9 << 20)],
