@@ -405,9 +405,9 @@ class LimitSettings(msgspec.Struct, frozen=True):
 
     Attributes:
         conflict_window_seconds: How long the members remember changed keys. An older transaction is checked for
-            conflicts by its own node, but only from an age of 20 seconds; with a shorter window, a younger one can
-            fail with 40001. Members with different values refuse each other. To change it, stop the clients, let all
-            members catch up, and stop them all cleanly first.
+            conflicts by its own node. If the value is 20 or less, a transaction that outlasts it can fail with 40001
+            without a conflict. Members with different values refuse each other. To change it, stop the clients, let
+            all members catch up, and stop them all cleanly first.
         transaction_bytes_max: Maximum size of the rows and index entries that one transaction may write. Most of a
             large transaction is written to disk before it commits, on this node and in the journals of all members.
         transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
