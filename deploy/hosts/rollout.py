@@ -32,6 +32,9 @@ from journal.raft.transport import FULL_STOP
 
 STALLED_SECONDS_MAX = 300
 """How long to wait for a host or the fleet while nothing changes."""
+STATUS_TRIES_MAX = 4
+"""How often a host is asked for its status before it counts as down. A busy host can miss a request's timeout."""
+POLL_SECONDS = 2.0
 FINGERPRINT_NAME = "fleet.sha256"
 """The operator's file with a hash of the fleet's first key. It shows that a fleet exists, even if hosts are empty."""
 KEY_FILE = f"{DIRECTORY}/{FLEET_KEY_NAME}"
@@ -294,7 +297,7 @@ class Rollout(Remotes):
 
     def _drain_predecessors(self, name: str) -> None:
         """Give up on each host whose address now belongs to another one, without waiting for `host_lost_seconds`."""
-        hosts = self.status(name).hosts
+        hosts = self._status_with_retries(name).hosts
         taken = {(each.host.address, each.host.port) for each in hosts if _is_up(each)}
         for each in hosts:
             if each.state == "silent" and not each.host.is_draining and (each.host.address, each.host.port) in taken:
@@ -304,15 +307,24 @@ class Rollout(Remotes):
     def _wait(self, name: str, obstacles: Callable[[FleetStatus], list[str]]) -> FleetStatus:
         """Poll a host until its status shows no obstacles. Raise RolloutError if they stop changing."""
         seen, deadline = set[str](), 0.0
-        while text := "; ".join(obstacles(status := self.status(name))):
+        while text := "; ".join(obstacles(status := self._status_with_retries(name))):
             if text not in seen:
                 seen.add(text)
                 deadline = time.monotonic() + STALLED_SECONDS_MAX
                 self._say(f"waiting: {text}")
             if time.monotonic() > deadline:
                 raise RolloutError(f"no progress for {STALLED_SECONDS_MAX} s: {text}")
-            time.sleep(2.0)
+            time.sleep(POLL_SECONDS)
         return status
+
+    def _status_with_retries(self, name: str) -> FleetStatus:
+        for _ in range(STATUS_TRIES_MAX - 1):
+            try:
+                return self.status(name)
+            except RemoteError as error:
+                self._say(f"trying again: {error}")
+                time.sleep(POLL_SECONDS)
+        return self.status(name)
 
     def _publish(self, name: str) -> None:
         """Write the files with which clients on this machine reach the fleet through a host."""

@@ -58,7 +58,8 @@ def ask(directory: Path, kind: Kind[Body, Result], body: Body) -> Result:
         try:
             return await call_on(await endpoint.connect(peer_at((host.address, host.port))), kind, body)
         except OSError as error:
-            refusal = Unavailable(f"the service in {directory} does not answer on {host.address}:{host.port}: {error}")
+            reason = str(error) or repr(error)  # A timeout has no text.
+            refusal = Unavailable(f"the service in {directory} does not answer on {host.address}:{host.port}: {reason}")
             refusal.next_step = "Start it with `boreal serve`, or run the command on another host."
             raise refusal from error
         finally:

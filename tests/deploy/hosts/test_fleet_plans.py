@@ -4,16 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
+from deploy.control.fleet.commands import FleetStatus
 from deploy.control.fleet.identity import found
 from deploy.control.fleet.state import State
 from deploy.control.service.settings import ServiceSettings
 from deploy.hosts.inventory import CONFIGURATION, Inventory, read_inventory
-from deploy.hosts.rollout import FINGERPRINT_NAME, KEY_FILE, PACKAGE_FILE, SOCKET_FILE, UNFINISHED_FILE, Rollout
+from deploy.hosts.remote import RemoteError
+from deploy.hosts.rollout import (
+    FINGERPRINT_NAME,
+    KEY_FILE,
+    PACKAGE_FILE,
+    SOCKET_FILE,
+    STATUS_TRIES_MAX,
+    UNFINISHED_FILE,
+    Rollout,
+)
 from deploy.server.config import ConfigError, load, load_settings
 from tests.deploy.hosts.test_hosts import BARE, PACKAGE
 
@@ -56,6 +67,22 @@ def test_what_needs_a_restart(tmp_path: Path) -> None:
     assert inspect(tmp_path, ["k"] * 3, file=UNFINISHED_FILE) == ("", [["restart the service"]] * 3)
     assert "restart the service" in inspect(tmp_path, ["k"] * 3, "settings.awake_max = 5")[1][0]
     assert "fleet_port cannot be changed" in inspect(tmp_path, ["k"] * 3, "settings.fleet_port = 5")[0]
+
+
+@pytest.mark.parametrize("failure", ['{"error": "the service does not answer"}', RemoteError("ssh has timed out")])
+def test_a_wait_ends_only_after_several_unanswered_requests_in_a_row(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: str | RemoteError
+) -> None:
+    """The error of a wait would roll the host back."""
+    rollout = Rollout(read(tmp_path), tmp_path, tmp_path, lambda: tmp_path, print)
+    behind, ready = (msgspec.json.encode(FleetStatus([], [], [], each)).decode() for each in (["it lags"], []))
+    missed = [failure] * (STATUS_TRIES_MAX - 1)
+    monkeypatch.setattr("deploy.hosts.rollout.POLL_SECONDS", 0)
+    answers = [*missed, behind, *missed, ready, *missed, failure]
+    monkeypatch.setattr(rollout.remotes["h0"], "run", Mock(side_effect=answers))
+    assert not rollout._wait("h0", lambda status: status.problems).problems
+    with pytest.raises(RemoteError, match=r"does not answer|has timed out"):
+        rollout._wait("h0", lambda status: status.problems)
 
 
 def test_what_earlier_releases_had_is_refused(tmp_path: Path) -> None:
