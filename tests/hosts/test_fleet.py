@@ -256,7 +256,10 @@ def measured(what: str, loads: list[Load]) -> Iterator[None]:
 def test_fifty_clusters_survive_faults_and_an_upgrade(operator: Operator, tmp_path: Path) -> None:
     following = altered(operator.package, "following", ("\nclass Node:", "\n\nclass Node:"))
     text = operator.inventory.read_text()
-    operator.inventory.write_text(text.replace("[hosts]", "host_lost_seconds = 20\n[hosts]"))
+    # The hosts share this machine's cores. While a host is replaced, the clusters would look busy and get more nodes,
+    # which would slow them down further and never retire. tests/deploy/control/fleet/test_growth.py tests growth.
+    settings = "grow_seconds = 86400\nhost_lost_seconds = 20"
+    operator.inventory.write_text(text.replace("[hosts]", f"{settings}\n[hosts]"))
     assert operator.deploy().count("host_lost_seconds; restart the service") == 6
     clusters = [operator.create(is_multi_region=number % 5 != 4) for number in range(50)]
     for number, routes in enumerate(clusters):
