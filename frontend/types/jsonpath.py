@@ -39,10 +39,14 @@ _ESCAPES = dict(zip("bfnrtv", "\b\f\n\r\t\v", strict=True))
 _LETTER = r'[^?%$.\[\]{}()|&!=<>@#,*:+/\\" \t\n\r\f-]'
 _DIGITS = r"[0-9](?:_?[0-9])*"
 _STRING = r'"(?>(?:[^"\\]|\\[^\n])*)"'
+_INTEGER = r"(?>0|[1-9](?:_?[0-9])*)"
+_PREFIXED = r"(?>0[xX][0-9A-Fa-f](?:_?[0-9A-Fa-f])*|0[oO][0-7](?:_?[0-7])*|0[bB][01](?:_?[01])*)"
+# In PostgreSQL the longest token wins, so 1a is a number with trailing junk, but 1ab and 0x1g are words.
+_WORD_START = rf"(?>{_PREFIXED}|{_INTEGER}(?>[eE]{_DIGITS}|){_LETTER}){_LETTER}"
 _TOKEN = (
     r"(?s)(?P<space>[ \t\n\r\f]+|/\*.*?\*/)"
-    r"|(?P<number>(?>0[xX][0-9A-Fa-f](?:_?[0-9A-Fa-f])*|0[oO][0-7](?:_?[0-7])*|0[bB][01](?:_?[01])*"
-    rf"|(?:(?:0|[1-9](?:_?[0-9])*)(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(?:[eE][+-]?{_DIGITS})?))(?P<junk>{_LETTER})?"
+    rf"|(?!{_WORD_START})(?P<number>(?>{_PREFIXED}"
+    rf"|(?:{_INTEGER}(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(?:[eE][+-]?{_DIGITS})?))(?P<junk>{_LETTER})?"
     rf"|(?P<string>{_STRING})|\$(?P<variable>{_STRING}|{_LETTER}+)"
     rf"|(?P<word>(?>(?:{_LETTER}|\\u\{{\w*\}}|\\[^\n])+))"
     r'|&&|\|\||\*\*|[<>=!]=|<>|(?!/\*)[^"\\]'
@@ -119,6 +123,8 @@ def _tokens(text: str) -> Iterator[tuple[str, str]]:
         place, kind = found.end(), found.lastgroup
         if kind == "junk":
             raise _syntax_error(found[0], "trailing junk after numeric literal")
+        if kind == "word" and text.startswith("/*", place):
+            continue  # PostgreSQL drops a word that a comment follows directly.
         if kind is None:
             yield "!=" if found[0] == "<>" else found[0], found[0]
         elif kind != "space":

@@ -62,6 +62,9 @@ drop view found;
 drop schema search_elsewhere cascade;
 drop text search dictionary if exists few, gone;
 -- jsonpath: test_random_values.py has the language.
+select '_/*0x*/$'::jsonpath, '$.a/**/b'::jsonpath, '$.a /**/.b'::jsonpath, '$. 1ab'::jsonpath, '$. 0x1g'::jsonpath;
+select '$.a/**/'::jsonpath;
+select '$. 1a'::jsonpath;
 select '{"a": [1, 2]}'::jsonb @? '$.a[*] ? (@ > 1)', '{"a": 1}'::jsonb @@ '$.a == 2', '{}'::jsonb @@ 'strict $.a', 'strict $.**.a'::jsonpath;
 select * from jsonb_path_query('{"a": [1, {"b": 2}], "c": 3}', '$.** ? (@ >= $min)', vars => '{"min": 2}');
 select jsonb_path_query('{"a": 1}', '$.keyvalue()'), jsonb_path_query('"10.03.2017 12:34 +05"', '$.datetime("dd.mm.yyyy HH24:MI TZH")');
