@@ -31,13 +31,14 @@ _PLACEHOLDER = bytes([EntryKind.NO_OP])
 class _Seen:
     """The last observed state of one incarnation of a node."""
 
-    __slots__ = ("committed", "last_index", "last_term", "leading", "standing", "term", "voters")
+    __slots__ = ("committed", "last_index", "last_term", "leading", "replicated", "standing", "term", "voters")
 
     def __init__(self, committed: int) -> None:
         self.term = -1
         self.leading = 0
         self.standing = 0
         self.committed = committed
+        self.replicated = committed
         self.last_index = 0
         self.last_term = 0
         self.voters: frozenset[str] = frozenset()
@@ -231,7 +232,13 @@ class RaftObserver:
         # With fast commit, a follower applies entries that it infers to be committed.
         committed = max(consensus.committed_index, applied)
         if committed > seen.committed:
-            self._observe_commit(node.name, seen, committed, log, consensus.voters)
+            self._observe_commit(node.name, seen, committed, log)
+        # A read lease may delay a commit until the voters have changed. The majority counts when the leader finds it.
+        replicated = min(max(committed, consensus._SyncObj__raftCommitIndex), log.last_index)
+        if replicated > seen.replicated:
+            seen.replicated = replicated
+            if seen.leading:
+                self._check_majority(node.name, replicated, log, consensus.voters, seen.voters)
         seen.voters = consensus.voters
 
     def _observe_leader(self, name: str, seen: _Seen, term: int, log: Any) -> None:
@@ -261,7 +268,7 @@ class RaftObserver:
                 self._violation(f"leader completeness: {name} leads term {term} without entry {index} of {known[0]}")
                 return
 
-    def _observe_commit(self, name: str, seen: _Seen, committed: int, log: Any, voters: frozenset[str]) -> None:
+    def _observe_commit(self, name: str, seen: _Seen, committed: int, log: Any) -> None:
         for index in range(max(seen.committed + 1, log.first_index), min(committed, log.last_index) + 1):
             command, _, term = log.entry(index)
             if _is_placeholder(log, index, command):
@@ -270,8 +277,6 @@ class RaftObserver:
             self._committed_in.setdefault(index, seen.term)
             if self.committed.setdefault(index, entry) != entry:
                 self._violation(f"{name} took entry {index} of term {term} for committed, others one of another term")
-        if seen.leading:
-            self._check_majority(name, min(committed, log.last_index), log, voters, seen.voters)
         seen.committed = committed
         self._committed_end = max(self._committed_end, min(committed, log.last_index))
 
