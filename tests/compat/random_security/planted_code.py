@@ -11,7 +11,7 @@ import random
 import re
 from collections.abc import Iterator
 
-from tests.compat.random_security.sessions import Pair
+from tests.compat.random_security.sessions import Both, Pair
 
 _ADMIN = """
 CREATE TABLE mine (id int PRIMARY KEY); INSERT INTO mine SELECT generate_series(1, 9);
@@ -96,9 +96,16 @@ def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
     statements += rng.sample(admin.boreal.values(_SYSTEM_RELATIONS), 12)
     rng.shuffle(statements)
     for sql in statements:
-        admin.require("BEGIN; COMMENT ON SCHEMA w IS 'new'")  # The DDL discards what is cached by catalog version.
-        seen, right = admin.run(sql)
-        admin.require("ROLLBACK")
-        for notice in sorted(seen.notices - right.notices):
-            if found := re.fullmatch(r"(\d+) as (?!sec_owner)(\w+)", notice):
-                yield f"{sql} runs as {found[2]}: {planted[int(found[1])]}"
+        seen, right = _calls_as_others(admin, sql)
+        if seen - right:  # A session of PostgreSQL evaluates the constants in an index only when it first uses them.
+            right |= _calls_as_others(pair.connect(), sql)[1]
+        for number, _, role in map(str.split, sorted(seen - right)):
+            yield f"{sql} runs as {role}: {planted[int(number)]}"
+
+
+def _calls_as_others(admin: Both, sql: str) -> list[set[str]]:
+    """Run a statement and roll it back. Return each server's notices of calls as another role than the owner."""
+    admin.require("BEGIN; COMMENT ON SCHEMA w IS 'new'")  # The DDL discards what is cached by catalog version.
+    outcomes = admin.run(sql)
+    admin.require("ROLLBACK")
+    return [{text for text in each.notices if re.fullmatch(r"\d+ as (?!sec_owner)\w+", text)} for each in outcomes]
