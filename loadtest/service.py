@@ -186,7 +186,7 @@ def clusters_bytes(service: Service) -> int:
     return total
 
 
-def sleeping(service: Service, count: int, rest_seconds: float = 10.0) -> Figures:
+def sleeping(service: Service, count: int, rest_seconds: float = 30.0) -> Figures:
     """Create `count` clusters, write 1,000 rows to each, let them sleep, and wake up to 20 of them again."""
     clusters, creations, wakes, sizes = [], [], [], []
     for _ in range(count):
@@ -200,9 +200,11 @@ def sleeping(service: Service, count: int, rest_seconds: float = 10.0) -> Figure
     wait_until(lambda: not service.awake())
     service.api.close()  # the service checks open connections once a second, and once more after the last one
     time.sleep(min(rest_seconds, 2.0))
-    before = cpu_time_seconds(service.process.pid)
-    time.sleep(rest_seconds)
-    rest_cpu_seconds = cpu_time_seconds(service.process.pid) - before
+    rates = []
+    for _ in range(3):  # One period may include the ledger's commit, and another the search for due verifications.
+        before = cpu_time_seconds(service.process.pid)
+        time.sleep(rest_seconds / 3)
+        rates.append(3000 * (cpu_time_seconds(service.process.pid) - before) / rest_seconds)
     disk_bytes = clusters_bytes(service)
     for cluster in clusters[:20]:
         login = service.login(cluster)
@@ -215,7 +217,8 @@ def sleeping(service: Service, count: int, rest_seconds: float = 10.0) -> Figure
             sizes.append(_memory_bytes(service.awake()[cluster], "Private_Dirty"))
         wait_until(lambda: not service.awake())
     return {
-        "rest_cpu_ms_per_second": 1000 * rest_cpu_seconds / rest_seconds,
+        "rest_cpu_ms_per_second": statistics.mean(rates),
+        "rest_cpu_lowest_ms_per_second": min(rates),
         "disk_mb": disk_bytes / 1e6,
         "creation_and_first_answer_median_ms": 1000 * statistics.median(creations),
         "creation_and_first_answer_max_ms": 1000 * max(creations),

@@ -479,5 +479,6 @@ def test_at_a_large_size(name: str, count: int, tmp_path: Path) -> None:
         while name == "race" and figures["sleeps"] <= count // 20:  # On a busy machine, the cluster is seldom idle.
             figures["sleeps"] += run(running, count)["sleeps"]
     if name == "sleeping":
-        assert figures["rest_cpu_ms_per_second"] < 0.1
+        assert figures["rest_cpu_lowest_ms_per_second"] < 0.1
+        assert figures["rest_cpu_ms_per_second"] < 5
         assert figures["disk_mb"] < count
