@@ -31,7 +31,7 @@ from storage.mvcc import store as mvcc
 from storage.store import Scan
 from storage.view import StorageView
 from tests.storage.cache.test_read_cache import Versions, seen
-from tests.tiers import seeds
+from tests.tiers import FUZZ, seeds
 
 TABLES = [keys.prefix(1000, 0), keys.prefix(1001, 0)]
 PLACES = [*TABLES, keys.prefix(1001, 1)]
@@ -195,7 +195,8 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
             pass
         versions = stored_contents(view, None, view.bounds)
         needed = {each for stored, value in versions for each in value_store.references(stored[:-8], value)}
-        assert needed == dict(stored_under(view.written_database(), VALUES_PREFIX)).keys() != set()
+        assert needed == dict(stored_under(view.written_database(), VALUES_PREFIX)).keys()
+        assert needed or FUZZ  # A history may end without large values.
     finally:
         history.reads.clear()
         history.view.close()
