@@ -333,6 +333,29 @@ class _Script:
         return choose.choice(self._statements).format(a=choose.randint(1, 4), b=choose.randint(1, 3), lock=lock)
 
 
+def _need_one_new_key(waiting: str, other: str) -> bool:
+    """Check whether two statements insert the same primary key into the table that has another unique key.
+
+    The servers then differ, as `test_a_waiting_insert_has_not_taken_its_other_keys` shows.
+    """
+    return waiting.startswith("INSERT INTO u ") and waiting.split(",")[0] == other.split(",")[0]
+
+
+@pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
+@pytest.mark.parametrize("other", [2, 3])
+@pytest.mark.parametrize("k", [2, 5])
+def test_a_waiting_insert_has_not_taken_its_other_keys(
+    boreal: Server, oracle: Oracle, end: str, other: int, k: int
+) -> None:
+    """The result is that of an insert that begins after the wait. In PostgreSQL, the other insert would wait for it."""
+    before = [(3, "BEGIN"), (3, "INSERT INTO u VALUES (4, 3, 0)")]
+    waiting, during = (1, "INSERT INTO u VALUES (3, 3, 0)"), [(other, f"INSERT INTO u VALUES (3, {k}, 0)"), (3, end)]
+    found = transcript([boreal.dsn], [*before, waiting, *during, (1, "TABLE u ORDER BY id")])
+    expected = transcript([oracle.dsn], [*before, *during, waiting, (1, "TABLE u ORDER BY id")])
+    assert "    1 waits" in found
+    assert _by_session(found) == _by_session(expected)
+
+
 def random_interleaving(dsn: str, seed: int) -> tuple[list[tuple[int, str]], list[str]]:
     """Generate and run a random interleaving, and return (steps, transcript plus table contents)."""
     stage, script = Stage([dsn]), _Script(seed)
@@ -343,8 +366,10 @@ def random_interleaving(dsn: str, seed: int) -> tuple[list[tuple[int, str]], lis
         while len(stage.idle()) > 1 and (
             step := script.step(stage.idle()) if len(steps) < 15 else script.last(stage.idle())
         ):
-            steps.append(step)
-            told += stage.run([step])
+            waiting = [sql for number, sql in dict(steps).items() if number not in stage.idle()]
+            if not any(_need_one_new_key(sql, step[1]) for sql in waiting):
+                steps.append(step)
+                told += stage.run([step])
         return steps, told + stage.tables()
     finally:
         stage.close()
