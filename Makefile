@@ -91,7 +91,7 @@ release-check: $(VENV)/.release-ready $(if $(PARTS),,lint)
 
 # `make fuzz MINUTES=5 TESTS=tests/simulation` runs only the generators in that folder.
 MINUTES := 30
-fuzz: $(VENV)/.test-ready
+fuzz: $(VENV)/.release-ready
 	$(BIN)/python -m tests.fuzz --minutes $(MINUTES) $(TESTS)
 
 # Test installation, upgrade and replacement on hosts with systemd and sshd (docs/guides/install.md). This needs
