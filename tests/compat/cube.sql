@@ -31,6 +31,7 @@ create index on c using spgist (v);
 create index c_at on c using gist (at gist_cube_ops);
 create index on c using gist (id gist_cube_ops);
 select id from c where earth_box(ll_to_earth(51, 0), 100000) @> at;
+do $$ begin perform ll_to_earth(1, 'NaN'); exception when check_violation then raise notice '%', sqlerrm; end $$;
 select indexdef from pg_indexes where tablename = 'c' and schemaname = current_schema order by 1;
 select opcname from pg_index join pg_opclass o on o.oid = indclass[0] where indexrelid = 'c_at'::regclass;
 create table apart (v cube, exclude using gist (v with &&));

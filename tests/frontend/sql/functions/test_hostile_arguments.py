@@ -21,6 +21,7 @@ from frontend.builtin.registry import AGGREGATES, SCALARS, SET_RETURNING
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.sql import functions
+from frontend.sql.compiler import domains  # noqa: F401  # installs the check of domains, which some functions call
 from frontend.sql.functions.aggregation import ordered_aggregates
 from frontend.types import oids
 from frontend.types.pg_type import pg_type_rows
