@@ -93,15 +93,30 @@ async function until(what, check) {
   console.log(what)
 }
 const cacheURL = `http://127.0.0.1:${port}`
+let clients = 0, hasFailed = false
 function follow(added) {
   const { schema, queries } = application(added)
   const onUpdateNeeded = (reason) => {
     console.log('Error: the replica lacks the schema:', reason)
     process.exit(1)
   }
-  const zero = new Zero({ cacheURL, schema, onUpdateNeeded, kvStore: 'mem', storageKey: `with ${Object.keys(added)}` })
-  zero.connection.state.subscribe(({ name }) => name === 'error' && sleep(1000).then(() => zero.connection.connect()))
-  return zero.materialize(queries.items())
+  let view
+  function open() {
+    // zero-cache records a client's rows after it has sent them. If the failure interrupts that, Zero requires a new
+    // client. That client reads the same replica, so it lacks any change that the replica has missed.
+    const onClientStateNotFound = () => {
+      assert(hasFailed, 'Zero has lost the state of a client before the failure')
+      zero.close()
+      open()
+    }
+    const storageKey = `client ${++clients}`
+    const zero = new Zero({ cacheURL, schema, onUpdateNeeded, onClientStateNotFound, kvStore: 'mem', storageKey })
+    const reconnect = () => zero.closed || zero.connection.connect()
+    zero.connection.state.subscribe(({ name }) => name === 'error' && sleep(1000).then(reconnect))
+    view = zero.materialize(queries.items())
+  }
+  open()
+  return { get data() { return view.data } }
 }
 const has = (view, id) => view.data.some((row) => row.id === id)
 async function progress(view, when) {
@@ -119,6 +134,7 @@ const firstSlots = await slots()
 await admin.query("ALTER TABLE item ADD label text DEFAULT 'new', ADD token text DEFAULT md5(random()::text)")
 await progress(older, 'after the schema change')
 startsMax = 10
+hasFailed = true
 if (REGION_PID) process.kill(Number(REGION_PID), 'SIGKILL')
 else await admin.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datname > ''")
 await progress(older, 'after the failure')
@@ -141,5 +157,6 @@ counts.forEach((count, writer) => [...Array(count).keys()].forEach((step) => ass
 assert.deepEqual(await slots(), firstSlots)
 cache.off('exit', supervise).kill('SIGQUIT')
 await once(cache, 'close')
-console.log(`${rows.length} rows alike in two clients, through a schema change and a failure (restarts: ${starts - 1})`)
+const recovery = `restarts: ${starts - 1}, replaced clients: ${clients - 2}`
+console.log(`${rows.length} rows alike in two clients, through a schema change and a failure (${recovery})`)
 process.exit(0)
