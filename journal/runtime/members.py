@@ -240,10 +240,14 @@ class Members:
         if answer.is_member:
             self._lifetime.fail(DirectoryLost(f"{name} rejected this node: {answer.reason}"))
             return
+        if (own := self.own_membership()) is None:  # a joining node may have caught up before it is added
+            return
+        # A rejection can arrive after the entry that adds this node, from a peer that did not have that entry yet.
+        informed = [each for each in self.turned_away_by if self._turned_away[each].index >= own.added[1]]
         # Majorities of successive configurations overlap, so this node cannot have been added again without one of
-        # these voters knowing. A joining node, however, may have caught up before it is added.
+        # these voters knowing.
         voters = self._consensus.voters
-        if self._membership.is_member and sum(each in voters for each in self.turned_away_by) > len(voters) // 2:
+        if sum(each in voters for each in informed) > len(voters) // 2:
             self._lifetime.fail(
                 MemberRemoved(f"{self._settings.name} was removed from the cluster while it was offline")
             )

@@ -370,3 +370,39 @@ def test_caught_up_member_waiting_to_be_added_does_not_consider_itself_removed()
         await cluster.stop()
 
     run(work())
+
+
+def test_rejections_from_before_its_addition_do_not_stop_a_new_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Deliver the rejections after the member has received the entry that adds it, and before it has applied it."""
+
+    async def work() -> None:
+        cluster = Cluster(3, 4)
+        for number in range(3):
+            await cluster.start(number)
+        last = await cluster.commit(1)
+        await cluster.agree(last.position)
+        waiting = await cluster.start(3, joining=True)
+        await asyncio.wait_for(reached(waiting, last.position), 10)
+        while waiting.consensus.abstains:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await cluster.commit(2)
+        leader, refresh = await cluster.leader(), waiting.membership.refresh
+        late, rejected_by = TurnedAway(leader.applier.index, "node-3 is not a member of the cluster"), set[str]()
+
+        def refresh_and_reject() -> None:
+            refresh()
+            if waiting.membership.is_member:
+                for number in range(3):
+                    waiting.members.on_turned_away(f"node-{number}", late)
+                rejected_by.update(waiting.members.turned_away_by)
+
+        monkeypatch.setattr(waiting.membership, "refresh", refresh_and_reject)
+        assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
+        while not rejected_by:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert waiting.lifetime.running
+        last = await cluster.commit(3)
+        await asyncio.wait_for(reached(waiting, last.position), 10)
+        await cluster.stop()
+
+    run(work())
