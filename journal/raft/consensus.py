@@ -187,7 +187,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     """
 
     _SyncObj__raftCommitIndex: int
-    _SyncObj__leaderCommitIndex: int
+    _SyncObj__leaderCommitIndex: int | None
     _SyncObj__raftElectionDeadline: float
 
     def __init__(
@@ -379,6 +379,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def read_index(self) -> int:
         """Return the index of the last entry that any member may have applied. Leader only."""
         return self._announced_index if self._announced_index > self.committed_index else self.committed_index
+
+    @property
+    def leader_commit_index(self) -> int:
+        """Return the commit index that a leader has sent last, or 0. This node's log may end before that entry."""
+        return self._SyncObj__leaderCommitIndex or 0
 
     def fast_commit_index(self) -> int:
         """Return the last entry that this follower knows to be on a majority and on all holders, or 0."""

@@ -40,6 +40,10 @@ _BEHIND_SECONDS = 0.001
 """Delay before the event log is written. With one client, the write then overlaps the next COMMIT's replication."""
 
 
+class Postponed(Exception):
+    """Raised by `Applier.on_membership` to leave its entry unapplied. The next call of `apply` tries it again."""
+
+
 class Applier:
     """Applies the committed entries of one replica in order and delivers their verdicts.
 
@@ -135,16 +139,21 @@ class Applier:
         queue = self._queue
         for _ in range(ENTRIES_PER_ITERATION):
             index = self.index + 1
-            if index > limit or self._large is not None:
+            if index > limit:
                 break
-            is_fragment = self._apply_entry(index, queue.ordered.get(index))
-            if self._large is None:
-                self.index = index
-                if self._tracked:
-                    self.in_flight.finish(self._machine.frontier.commit_ts)
-                ordered = queue.ordered.pop(index, None)
-                if ordered is not None and queue.group_commit is not None:
-                    queue.group_commit.applied(self._loop.time() - ordered.since)
+            try:
+                is_fragment = self._apply_entry(index, queue.ordered.get(index))
+            except Postponed:
+                limit = self.index
+                break
+            if self._large is not None:
+                break
+            self.index = index
+            if self._tracked:
+                self.in_flight.finish(self._machine.frontier.commit_ts)
+            ordered = queue.ordered.pop(index, None)
+            if ordered is not None and queue.group_commit is not None:
+                queue.group_commit.applied(self._loop.time() - ordered.since)
             if is_fragment:
                 break  # a fragment takes several milliseconds, so yield
         try:

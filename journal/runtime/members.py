@@ -17,7 +17,7 @@ from journal.raft.leadership_transfer import TransferCallback
 from journal.raft.replication import Timing
 from journal.raft.timeouts import TimeoutExtension
 from journal.raft.transport import OwnMembership, TurnedAway
-from journal.runtime.applier import Applier
+from journal.runtime.applier import Applier, Postponed
 from journal.runtime.core import Core
 from journal.settings import ReplicaSettings
 
@@ -163,8 +163,11 @@ class Members:
 
         Raises:
             MemberRemoved: The current configuration no longer includes this node.
+            Postponed: It does not include this node, but a committed entry that has yet to arrive may add it.
         """
         membership = self._membership
+        if not membership.is_member and self._log.last_index < self._consensus.leader_commit_index:
+            raise Postponed
         if self._change is not None:
             won = membership.at(index) == self._change.wanted
             reason = "" if won else "the membership change was replaced by a new leader"
@@ -240,7 +243,9 @@ class Members:
         if answer.is_member:
             self._lifetime.fail(DirectoryLost(f"{name} rejected this node: {answer.reason}"))
             return
-        if (own := self.own_membership()) is None:  # a joining node may have caught up before it is added
+        membership, own_name = self._membership, self._settings.name
+        own = membership.configuration.member(own_name) or membership.at(self._applier.index).member(own_name)
+        if own is None:  # a joining node may have caught up before it is added
             return
         # A rejection can arrive after the entry that adds this node, from a peer that did not have that entry yet.
         informed = [each for each in self.turned_away_by if self._turned_away[each].index >= own.added[1]]
@@ -248,9 +253,7 @@ class Members:
         # these voters knowing.
         voters = self._consensus.voters
         if sum(each in voters for each in informed) > len(voters) // 2:
-            self._lifetime.fail(
-                MemberRemoved(f"{self._settings.name} was removed from the cluster while it was offline")
-            )
+            self._lifetime.fail(MemberRemoved(f"{own_name} was removed from the cluster while it was offline"))
 
     @property
     def turned_away_by(self) -> list[str]:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import zlib
 from random import Random
+from typing import Any
 
 import msgspec
 import pytest
@@ -19,11 +20,14 @@ import pytest
 from journal.configuration import FOUNDER, Change, Member, Peer
 from journal.errors import CorruptData, DirectoryLost, MemberRemoved
 from journal.raft.identity import Identities
+from journal.raft.membership import Membership
 from journal.raft.transport import TurnedAway
 from journal.runtime.replica import Replica
-from tests.journal.cluster import Cluster, reached, run, three
+from tests.journal.cluster import Cluster, put, reached, run, three
 from tests.journal.feeds.test_catch_up import change, member_of
 from tests.journal.simulated import Loss, SimulatedDisk
+
+SMALL_WINDOW: dict[str, Any] = {"peer_bytes_in_flight_max": 200_000}
 
 
 def test_identities_are_remembered_until_they_are_forgotten() -> None:
@@ -406,3 +410,85 @@ def test_rejections_from_before_its_addition_do_not_stop_a_new_member(monkeypatc
         await cluster.stop()
 
     run(work())
+
+
+async def write_backlog(leader: Replica) -> None:
+    """Commit many times `SMALL_WINDOW`, so that a member applies earlier entries before it receives later ones."""
+    for txid in range(100, 140):
+        proposal = put(txid, leader.frontier.commit_ts, b"%d" % txid, value=Random(txid).randbytes(50_000))
+        assert (await leader.submit(proposal)).committed
+
+
+@pytest.mark.long
+def test_new_member_replays_a_configuration_from_before_its_addition() -> None:
+    async def work(cluster: Cluster) -> None:
+        await cluster.agree((await cluster.commit(1)).position)
+        waiting = await cluster.start(3, joining=True)
+        await reached(waiting, 1)
+        while waiting.consensus.abstains:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        leader = await cluster.leader()
+        assert (await change(leader, Change.ADD, member_of(cluster, 4))).committed
+        await write_backlog(leader)
+        assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
+        await reached(waiting, (await cluster.commit(2)).position)
+
+    three(work, total=5, **SMALL_WINDOW)
+
+
+@pytest.mark.long
+def test_member_that_was_added_again_replays_its_removal() -> None:
+    async def work(cluster: Cluster) -> None:
+        await cluster.agree((await cluster.commit(1)).position)
+        number = cluster.number_of((await cluster.followers())[0])
+        await cluster.crash(number, Loss.NOTHING)
+        leader = await cluster.leader()
+        assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
+        await write_backlog(leader)
+        assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
+        await reached(await cluster.start(number), (await cluster.commit(2)).position)
+
+    three(work, **SMALL_WINDOW)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_disconnected", [False, True])
+def test_member_that_has_its_removal_in_its_log_stops(is_disconnected: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Remove a member that is down. It returns to a backlog, which it receives in part or in full, and restarts."""
+
+    async def work(cluster: Cluster) -> None:
+        await cluster.agree((await cluster.commit(1)).position)
+        number = cluster.number_of((await cluster.followers())[0])
+        await cluster.crash(number, Loss.NOTHING)
+        leader, others = await cluster.leader(), list(cluster.replicas.values())
+        for each in others:
+            monkeypatch.setattr(each.membership, "disconnect_removed", lambda index: None)
+        assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
+        await write_backlog(leader)
+        await cluster.agree(leader.frontier.position)
+        cluster.partition(number)
+        back = await cluster.start(number)
+        del cluster.replicas[number]
+        refresh = back.membership.refresh
+
+        def disconnect() -> None:
+            for each in others:
+                Membership.disconnect_removed(each.membership, each.membership.index)
+
+        def refresh_and_interrupt() -> None:
+            refresh()
+            if not back.membership.is_member and is_disconnected:
+                back.transport.is_paused = True
+                back.lifetime.later(0.1, disconnect)
+
+        monkeypatch.setattr(back.membership, "refresh", refresh_and_interrupt)
+        cluster.heal()
+        error = await asyncio.wait_for(asyncio.shield(back.lifetime.failed), 60)
+        assert isinstance(error, MemberRemoved)
+        assert ("while it was offline" in str(error)) == is_disconnected
+        await back.close("crash")
+        again = await cluster.start(number)
+        del cluster.replicas[number]
+        assert isinstance(await asyncio.wait_for(asyncio.shield(again.lifetime.failed), 60), MemberRemoved)
+
+    three(work, **SMALL_WINDOW)
