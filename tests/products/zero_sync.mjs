@@ -93,7 +93,7 @@ async function until(what, check) {
   console.log(what)
 }
 const cacheURL = `http://127.0.0.1:${port}`
-let clients = 0, hasFailed = false
+let clients = 0, mayReplace = false
 function follow(added) {
   const { schema, queries } = application(added)
   const onUpdateNeeded = (reason) => {
@@ -103,9 +103,12 @@ function follow(added) {
   let view
   function open() {
     // zero-cache records a client's rows after it has sent them. If the failure interrupts that, Zero requires a new
-    // client. That client reads the same replica, so it lacks any change that the replica has missed.
+    // client. That client reads the same replica, so it lacks any change that the replica has missed. Any other
+    // reason, such as a client that is ahead of its record, would mean that Boreal has lost one of Zero's commits.
     const onClientStateNotFound = () => {
-      assert(hasFailed, 'Zero has lost the state of a client before the failure')
+      assert(mayReplace, 'Zero has lost the state of a client that the failure did not interrupt')
+      assert.match(zero.connection.state.current.reason, /max attempts exceeded waiting for CVR/)
+      mayReplace = false
       zero.close()
       open()
     }
@@ -134,7 +137,7 @@ const firstSlots = await slots()
 await admin.query("ALTER TABLE item ADD label text DEFAULT 'new', ADD token text DEFAULT md5(random()::text)")
 await progress(older, 'after the schema change')
 startsMax = 10
-hasFailed = true
+mayReplace = true
 if (REGION_PID) process.kill(Number(REGION_PID), 'SIGKILL')
 else await admin.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND datname > ''")
 await progress(older, 'after the failure')
@@ -146,6 +149,7 @@ await until('the new column is copied', () => !copying.get())
 replica.close()
 await admin.query('INSERT INTO item VALUES (1000000)')
 await until('the last row arrives', () => has(older, 1000000))
+mayReplace = false
 const newer = follow({ label: string(), token: string() })
 await until('a new client has the rows', () => has(newer, 1000000))
 
