@@ -85,7 +85,7 @@ class Machine:
         self._process: subprocess.Popen[bytes] | None = None
 
     def boot(self, base: Path) -> None:
-        """Start the host and wait until systemd has finished booting."""
+        """Start the host and wait until systemd has finished booting, and sshd can be reached."""
         if not self.root.exists():
             for part in ("disk", "work", "root"):
                 (self._directory / part).mkdir(parents=True)
@@ -121,7 +121,7 @@ class Machine:
                 },
             )
         deadline = time.monotonic() + BOOT_SECONDS_MAX
-        while self._state() not in ("running", "degraded"):
+        while self._state() not in ("running", "degraded") or not self._is_reachable():
             assert time.monotonic() < deadline, (self._directory / "console").read_text()
             time.sleep(0.2)
 
@@ -195,6 +195,11 @@ class Machine:
             run("umount", self.root)
         if self._directory.exists():
             shutil.rmtree(self._directory)
+
+    def _is_reachable(self) -> bool:
+        """Check whether sshd accepts a connection. systemd does not wait for the network to be configured."""
+        probe = ["nsenter", f"--net=/run/netns/{self._namespace}", "bash", "-c", f": < /dev/tcp/{self.address}/22"]
+        return not subprocess.run(["timeout", "5", *probe], check=False, capture_output=True).returncode
 
     def _state(self) -> str:
         try:
