@@ -165,7 +165,7 @@ class FleetHost:
         self.override: Override = self._registry.override
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         self._growth = Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
-        relay = self._relay = Relay(settings, state, links, tasks, store, supervisor, loads, trust.contexts[1])
+        relay = self._relay = Relay(settings, control, links, tasks, store, supervisor, loads, trust.contexts[1])
         self.destinations: Destinations = relay
         handlers = {LINK: trust.guard(links.endpoint.admit), RELAY: trust.guard(relay.serve)}
         handlers[JOIN] = admission.tls, admission.serve_join

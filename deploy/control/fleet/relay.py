@@ -20,10 +20,11 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
+from deploy.control.fleet.control import Control
 from deploy.control.fleet.host_keys import RELAY
-from deploy.control.fleet.links import Links
+from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.loads import Loads
-from deploy.control.fleet.state import Node, State
+from deploy.control.fleet.state import Node
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import BUSY_SHARES, Client
 from deploy.control.service.clusters import Cluster, ClusterStore, cluster_of, peer_endpoint
@@ -56,7 +57,7 @@ class Relay:
     def __init__(
         self,
         settings: ServiceSettings,
-        state: State,
+        control: Control,
         links: Links,
         tasks: Tasks,
         store: ClusterStore,
@@ -67,7 +68,8 @@ class Relay:
         self.caught_up = asyncio.Event()
         self.accounts = store.accounts
         self._settings = settings
-        self._state = state
+        self._control = control
+        self._state = control.state
         self._links = links
         self._tasks = tasks
         self._store = store
@@ -75,6 +77,7 @@ class Relay:
         self._loads = loads
         self._tls = tls
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)
+        self._refreshing = asyncio.Lock()
         self._count_max = descriptor_limit() // 8
         stalled_max = min(STALLED_MAX, self._count_max // 2)
         self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
@@ -93,6 +96,13 @@ class Relay:
 
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to the first node that takes it. The caller closes its socket. Raise SqlError if none does."""
+        if self._is_creating(identifier):
+            # Another host may already have told the client that the copy has ended. Clients have not logged in yet, so
+            # only one at a time causes a read of the system cluster. If that fails, the host's own copy decides.
+            with contextlib.suppress(Unavailable, TimeoutError):
+                async with asyncio.timeout(CONNECT_SECONDS_MAX), self._refreshing:
+                    if self._is_creating(identifier):
+                        await self._control.refresh()
         if (cluster := self._state.clusters.get(identifier)) is None:
             record = self._store.get(identifier)  # a restored one has a region, and must be replicated first
             if record is None or record.placement or record.region or identifier in self._state.deleted:
@@ -158,6 +168,9 @@ class Relay:
                     await _copy(here, reader, writer, self._stalled, message.address)
             except SqlError as error:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
+
+    def _is_creating(self, identifier: str) -> bool:
+        return (cluster := self._state.clusters.get(identifier)) is not None and cluster.status == "CREATING"
 
     def _from_peer(self, cluster: Cluster, message: Client) -> Client:
         endpoint = peer_endpoint(self._settings, cluster.account, cluster.identifier, cluster.region)

@@ -33,7 +33,7 @@ from journal.configuration import Peer
 from journal.runtime.host import real_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, cluster_command, denying, fetch, refused
-from tests.wan import SMALL_WAN
+from tests.wan import DISTANT_WAN, SMALL_WAN
 
 pytestmark = [pytest.mark.xdist_group("fleet"), pytest.mark.timeout(600)]
 INVALID = "ValidationException"
@@ -390,6 +390,31 @@ def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -
     for names in (("fleet", "host"), (system, f"{system}-1")):
         with pytest.raises((ConnectionResetError, ssl.SSLError)):  # a refused hello would be ConnectionRefusedError
             asyncio.run(connect(*names))
+
+
+@pytest.mark.release
+def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(fleet: Fleet) -> None:
+    sources, copies, clients = fleet.pair(), [], [fleet.client(EAST), fleet.client(OHIO)]
+    fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
+    target = {"timestamp": time.time()}
+    for dsql, source in zip(clients, sources, strict=True):
+        copies.append(
+            dsql.create_cluster(
+                source={"pointInTime": {"sourceClusterIdentifier": source["identifier"], "target": target}},
+                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in copies]},
+            )
+        )
+    token = clients[1].generate_db_connect_admin_auth_token(copies[1]["endpoint"])
+    fleet.faults.set_wan(SMALL_WAN | {pair: delay for pair, delay in DISTANT_WAN.items() if 2 in pair})
+    try:
+        peers = {"clusters": [copies[1]["arn"]]}
+        clients[0].update_cluster(identifier=copies[0]["identifier"], multiRegionProperties=peers)
+        while clients[1].get_cluster(identifier=copies[1]["identifier"])["status"] == "CREATING":
+            time.sleep(0.01)
+        with fleet.services[2].connect(copies[1], token) as connection:
+            assert connection.execute("TABLE t").fetchall() == [(1,)]
+    finally:
+        fleet.faults.set_wan(SMALL_WAN)
 
 
 @pytest.mark.release

@@ -61,7 +61,7 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
         assert tasks.spawn.called == (takeover_seconds is not None and seconds >= takeover_seconds)
 
     async def new_relay() -> Relay:
-        return Relay(ServiceSettings(), state, links, tasks, Mock(), Mock(), loads, Mock())
+        return Relay(ServiceSettings(), Mock(state=state), links, tasks, Mock(), Mock(), loads, Mock())
 
     relay = asyncio.run(new_relay())
     assert relay._is_replaced(NODES[0]) == (situation == "not ready")
