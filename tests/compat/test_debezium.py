@@ -15,6 +15,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -107,12 +108,23 @@ class Engine:
         self._process.stdin.close()
 
     def kill(self) -> None:
+        """Kill the engine, but not while it rewrites its offsets in place, which would make it take a new snapshot."""
+        assert self._process is not None
+        offsets = self._directory / "offsets"
+        while True:
+            self._process.send_signal(signal.SIGSTOP)
+            assert os.WIFSTOPPED(os.waitpid(self._process.pid, os.WUNTRACED)[1])
+            if offsets.exists() and offsets.read_bytes().endswith(b"}x"):  # the end of a serialized map of JSON values
+                break
+            self._process.send_signal(signal.SIGCONT)
+            time.sleep(0.05)
+        self.close()
+
+    def close(self) -> None:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
             self._process = None
-
-    close = kill
 
     @property
     def events(self) -> list[Any]:
