@@ -11,6 +11,7 @@ also learns how much room the node's disk has (`storage.disk_room`).
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from bisect import bisect_right
 from collections import Counter, deque
@@ -112,7 +113,8 @@ class GatewayView:
             oldest_snapshot: Returns the oldest snapshot that the gateway still reads.
         """
         counted = asyncio.get_running_loop().create_future()
-        self._tasks = [asyncio.create_task(each) for each in (self._poll(oldest_snapshot), self._recount(counted))]
+        work = self._poll(oldest_snapshot), self._ask_at_start(oldest_snapshot), self._recount(counted)
+        self._tasks = [asyncio.create_task(each) for each in work]
         for task in self._tasks:
             task.add_done_callback(_raise_failure)
         await asyncio.wait([counted], timeout=START_SECONDS_MAX)
@@ -169,6 +171,20 @@ class GatewayView:
                     self._unanswered.add(link)
                     link.channel.request(HOLD, oldest, partial(self._take, link, router.loop.time()))
             await asyncio.sleep(POLL_SECONDS)
+
+    async def _ask_at_start(self, oldest_snapshot: Callable[[], int]) -> None:
+        """Review the nodes as soon as they answer. The polls alone would leave a bulk load unpaced for two seconds."""
+
+        async def ask(link: Link) -> None:
+            self.router.connect(link)
+            if link.connecting is not None:
+                await asyncio.wait([link.connecting])
+            if link.channel is not None:
+                with contextlib.suppress(ConnectionError):  # the polls connect and ask again
+                    self._take(link, self.router.loop.time(), await link.channel.call(HOLD, oldest_snapshot()))
+
+        await asyncio.gather(*map(ask, self.router.links.values()))
+        await self._review_statuses()
 
     def _take(self, link: Link, asked_at: float, statuses: list[ViewStatus] | None) -> None:
         self._unanswered.discard(link)

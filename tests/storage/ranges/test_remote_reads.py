@@ -339,6 +339,20 @@ def test_writers_are_paced_by_the_fullest_disk_and_refused_by_the_emptiest(
     with_cluster(tmp_path, test, ["north", "north"])
 
 
+def test_a_new_gateway_paces_its_writers_before_its_next_poll(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gateway_view, "POLL_SECONDS", 3600)
+
+    async def test(cluster: Cluster) -> None:
+        room, (first, second) = cluster.remote.disk_room, cluster.nodes
+        first.room_bytes, second.room_bytes = 20 << 20, 50 << 20
+        cluster.place([])
+        await cluster.remote.start(lambda: cluster.view.snapshot)
+        await until(lambda: room.transaction_bytes_max == 50 << 20)
+        assert room.delay_seconds(1 << 20) >= 1
+
+    with_cluster(tmp_path, test, ["north", "north"])
+
+
 def test_writers_are_slowed_while_all_replicas_lag(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gateway_view, "POLL_SECONDS", 0.01)
 
