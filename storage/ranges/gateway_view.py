@@ -183,7 +183,8 @@ class GatewayView:
                 with contextlib.suppress(ConnectionError):  # the polls connect and ask again
                     self._take(link, self.router.loop.time(), await link.channel.call(HOLD, oldest_snapshot()))
 
-        await asyncio.gather(*map(ask, self.router.links.values()))
+        with contextlib.suppress(TimeoutError):  # a silent node must not delay the review of the others
+            await asyncio.wait_for(asyncio.gather(*map(ask, self.router.links.values())), POLL_SECONDS / 2)
         await self._review_statuses()
 
     def _take(self, link: Link, asked_at: float, statuses: list[ViewStatus] | None) -> None:

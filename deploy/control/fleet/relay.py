@@ -22,7 +22,7 @@ import msgspec
 
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.host_keys import RELAY
-from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.links import Links
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Node
 from deploy.control.fleet.tasks import Tasks
@@ -77,7 +77,8 @@ class Relay:
         self._loads = loads
         self._tls = tls
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)
-        self._refreshing = asyncio.Lock()
+        self._refreshed: asyncio.Event | None = None  # set when the next refresh has ended
+        self._request_refresh = tasks.repeat("read the status of a new cluster", self._refresh)
         self._count_max = descriptor_limit() // 8
         stalled_max = min(STALLED_MAX, self._count_max // 2)
         self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
@@ -96,13 +97,8 @@ class Relay:
 
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to the first node that takes it. The caller closes its socket. Raise SqlError if none does."""
-        if self._is_creating(identifier):
-            # Another host may already have told the client that the copy has ended. Clients have not logged in yet, so
-            # only one at a time causes a read of the system cluster. If that fails, the host's own copy decides.
-            with contextlib.suppress(Unavailable, TimeoutError):
-                async with asyncio.timeout(CONNECT_SECONDS_MAX), self._refreshing:
-                    if self._is_creating(identifier):
-                        await self._control.refresh()
+        if (cluster := self._state.clusters.get(identifier)) is not None and cluster.status == "CREATING":
+            await self._wait_for_refresh()  # another host may already have told the client that the copy has ended
         if (cluster := self._state.clusters.get(identifier)) is None:
             record = self._store.get(identifier)  # a restored one has a region, and must be replicated first
             if record is None or record.placement or record.region or identifier in self._state.deleted:
@@ -169,8 +165,21 @@ class Relay:
             except SqlError as error:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
 
-    def _is_creating(self, identifier: str) -> bool:
-        return (cluster := self._state.clusters.get(identifier)) is not None and cluster.status == "CREATING"
+    async def _wait_for_refresh(self) -> None:
+        """Wait for the next read of the system cluster. Clients share it, because they have not logged in yet."""
+        self._refreshed = refreshed = self._refreshed or asyncio.Event()
+        self._request_refresh()
+        with contextlib.suppress(TimeoutError):  # the host's own copy then decides
+            async with asyncio.timeout(CONNECT_SECONDS_MAX):
+                await refreshed.wait()
+
+    async def _refresh(self) -> None:
+        refreshed, self._refreshed = self._refreshed, None
+        if refreshed is not None:
+            try:
+                await self._control.refresh()
+            finally:
+                refreshed.set()
 
     def _from_peer(self, cluster: Cluster, message: Client) -> Client:
         endpoint = peer_endpoint(self._settings, cluster.account, cluster.identifier, cluster.region)

@@ -325,9 +325,12 @@ class Router:
         parameters = messages.parse_startup(packet)
         settings = dict(messages.parse_options(parameters.get("options", ""))) | parameters
         suffix = re.search(r"\.([a-z0-9]{26})\Z", parameters.get("user", ""))
-        if suffix and (refusal := self._supervisor.refusal(suffix[1])):
+        identifier = next((settings[name] for name in options if name in settings), suffix[1] if suffix else "")
+        refusal = self._supervisor.refusal(suffix[1]) if suffix else None
+        # Handing over checks the cluster's status again, and first confirms one that may be outdated.
+        if suffix and refusal and (refusal.sqlstate != "08004" or identifier != suffix[1]):
             raise refusal  # the driver then tries the next host of its URL
-        return next((settings[name] for name in options if name in settings), suffix[1] if suffix else "")
+        return identifier
 
 
 def server_name(hello: bytes) -> str:

@@ -393,7 +393,10 @@ def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -
 
 
 @pytest.mark.release
-def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(fleet: Fleet) -> None:
+@pytest.mark.parametrize("is_named_by_user", [False, True])
+def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(
+    fleet: Fleet, is_named_by_user: bool
+) -> None:
     sources, copies, clients = fleet.pair(), [], [fleet.client(EAST), fleet.client(OHIO)]
     fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
     target = {"timestamp": time.time()}
@@ -405,13 +408,15 @@ def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(fleet
             )
         )
     token = clients[1].generate_db_connect_admin_auth_token(copies[1]["endpoint"])
+    addresses, user = fleet.services[2].addresses, f"admin.{copies[1]['identifier']}"
+    by_user = partial(psycopg.connect, host=addresses.pg_address, port=addresses.pg_port, user=user, dbname="postgres")
     fleet.faults.set_wan(SMALL_WAN | {pair: delay for pair, delay in DISTANT_WAN.items() if 2 in pair})
     try:
         peers = {"clusters": [copies[1]["arn"]]}
         clients[0].update_cluster(identifier=copies[0]["identifier"], multiRegionProperties=peers)
         while clients[1].get_cluster(identifier=copies[1]["identifier"])["status"] == "CREATING":
             time.sleep(0.01)
-        with fleet.services[2].connect(copies[1], token) as connection:
+        with by_user(password=token) if is_named_by_user else fleet.services[2].connect(copies[1], token) as connection:
             assert connection.execute("TABLE t").fetchall() == [(1,)]
     finally:
         fleet.faults.set_wan(SMALL_WAN)

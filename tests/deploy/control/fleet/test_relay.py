@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import sqlite3
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -16,6 +17,7 @@ import pytest
 
 from deploy.control.fleet import relay
 from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import Client
 from deploy.control.service.clusters import Cluster
 from deploy.control.service.settings import ServiceSettings
@@ -71,34 +73,31 @@ def test_a_restarted_host_takes_no_relayed_client_before_it_knows_of_revocations
     asyncio.run(run())
 
 
-@pytest.mark.parametrize(
-    ("outcome", "status", "read_count"),
-    [("ended", "FAILED", 1), ("unchanged", "CREATING", 3), ("no quorum", "CREATING", 3), ("silent", "CREATING", None)],
-)
-def test_clients_of_a_copy_read_the_state_in_turn_and_for_a_limited_time(
-    outcome: str, status: str, read_count: int | None, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("outcome", ["ended", "unchanged", "no quorum", "full disk", "silent"])
+def test_clients_of_a_copy_share_one_read_of_the_state_and_wait_for_a_limited_time(
+    outcome: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(relay, "CONNECT_SECONDS_MAX", 0.05 if outcome == "silent" else 600)
-    clusters, reading = {"c": Cluster(identifier="c", account="1", status="CREATING")}, asyncio.Lock()
+    clusters = {"c": Cluster(identifier="c", account="1", status="CREATING")}
 
     async def refresh() -> None:
-        assert not reading.locked()
-        async with reading:
-            await asyncio.sleep(600 if outcome == "silent" else 0)
-        if outcome == "no quorum":
-            raise Unavailable(outcome)
+        await asyncio.sleep(600 if outcome == "silent" else 0)
+        if error := {"no quorum": Unavailable(outcome), "full disk": sqlite3.OperationalError(outcome)}.get(outcome):
+            raise error
         if outcome == "ended":
             clusters["c"] = msgspec.structs.replace(clusters["c"], status="FAILED")
 
     async def connect(host: relay.Relay) -> None:
-        with pytest.raises(SqlError, match=f"status is {status}"):
+        with pytest.raises(SqlError, match=f"status is {'FAILED' if outcome == 'ended' else 'CREATING'}"):
             await host.hand_over("c", Mock(), Mock())
 
     async def run() -> None:
-        others: list[Any] = [Mock() for _ in range(6)]
-        host = relay.Relay(ServiceSettings(), control, *others)
-        await asyncio.gather(*[connect(host) for _ in range(3)])
+        tasks = Tasks()
+        host = relay.Relay(ServiceSettings(), control, Mock(), tasks, Mock(), Mock(), Mock(), Mock())
+        await asyncio.sleep(0)
+        await asyncio.gather(*[connect(host) for _ in range(50)])
+        await tasks.close()
 
     control = Mock(state=Mock(clusters=clusters), refresh=AsyncMock(side_effect=refresh))
     asyncio.run(run())
-    assert read_count in (None, control.refresh.await_count)
+    control.refresh.assert_awaited_once()
