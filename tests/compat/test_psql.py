@@ -106,6 +106,8 @@ def servers(boreal: Server, oracle: Oracle) -> Iterator[tuple[str, str]]:
         with psycopg.connect(dsn, autocommit=True) as connection:
             connection.execute(REMOVAL)
             connection.execute(SCHEMA)
+            if dsn == oracle.dsn:  # a later policy can take the earlier place of one that another test has dropped
+                connection.execute("CLUSTER pg_policy USING pg_policy_polrelid_polname_index")
     yield boreal.dsn, oracle.dsn
     for dsn in (boreal.dsn, oracle.dsn):
         with psycopg.connect(dsn, autocommit=True) as connection:
