@@ -45,7 +45,7 @@ SCRIPTS = {
         "*alter table t alter n type int using n % 1100",
         "*alter table t alter n type int using 1100 - n",
         "*alter table t add i int generated always as identity",
-        # The next value is higher than 1201 if the other gateway has run the job, because that keeps its block.
+        # If the other gateway has run the job, it keeps its block of the sequence, and the next value exceeds 1201.
         "insert into t (id) values (5000); delete from t where id = 5000 and i > 1200",
         "*alter table t alter i type bigint using nullif(i, 1100)",
         "set timezone = 'Asia/Tokyo'; grant all on schema public to pg_monitor; alter table t owner to pg_monitor",

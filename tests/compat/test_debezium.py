@@ -110,8 +110,9 @@ class Engine:
     def kill(self) -> None:
         """Kill the engine, but not while it rewrites its offsets in place, which would make it take a new snapshot."""
         assert self._process is not None
-        offsets = self._directory / "offsets"
+        offsets, watch = self._directory / "offsets", stopwatch()
         while True:
+            assert watch() < SECONDS_MAX, "the engine has stored no offsets"
             self._process.send_signal(signal.SIGSTOP)
             assert os.WIFSTOPPED(os.waitpid(self._process.pid, os.WUNTRACED)[1])
             if offsets.exists() and offsets.read_bytes().endswith(b"}x"):  # the end of a serialized map of JSON values

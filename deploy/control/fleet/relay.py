@@ -166,7 +166,7 @@ class Relay:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
 
     async def _wait_for_refresh(self) -> None:
-        """Wait for the next read of the system cluster. Clients share it, because they have not logged in yet."""
+        """Wait for the next read of the system cluster. All clients share one, which bounds the load."""
         self._refreshed = refreshed = self._refreshed or asyncio.Event()
         self._request_refresh()
         with contextlib.suppress(TimeoutError):  # the host's own copy then decides

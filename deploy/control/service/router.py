@@ -327,7 +327,7 @@ class Router:
         suffix = re.search(r"\.([a-z0-9]{26})\Z", parameters.get("user", ""))
         identifier = next((settings[name] for name in options if name in settings), suffix[1] if suffix else "")
         refusal = self._supervisor.refusal(suffix[1]) if suffix else None
-        # Handing over checks the cluster's status again, and first confirms one that may be outdated.
+        # The status of the cluster (08004) may be outdated here. `hand_over` refreshes it, and checks it again.
         if suffix and refusal and (refusal.sqlstate != "08004" or identifier != suffix[1]):
             raise refusal  # the driver then tries the next host of its URL
         return identifier

@@ -353,6 +353,18 @@ def test_a_new_gateway_paces_its_writers_before_its_next_poll(tmp_path: Path, mo
     with_cluster(tmp_path, test, ["north", "north"])
 
 
+def test_a_silent_node_does_not_keep_a_new_gateway_from_pacing(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        room, (first, second) = cluster.remote.disk_room, cluster.nodes
+        first.room_bytes, second.is_frozen = 20 << 20, True
+        cluster.place([])
+        while room.transaction_bytes_max != 20 << 20:  # on a slow machine, the first node misses the timeout too
+            await cluster.remote._ask_at_start(lambda: cluster.view.snapshot)
+        assert room.delay_seconds(1 << 20) >= 1
+
+    with_cluster(tmp_path, test, ["north", "north"])
+
+
 def test_writers_are_slowed_while_all_replicas_lag(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gateway_view, "POLL_SECONDS", 0.01)
 

@@ -392,12 +392,9 @@ def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -
             asyncio.run(connect(*names))
 
 
-@pytest.mark.release
-@pytest.mark.parametrize("is_named_by_user", [False, True])
-def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(
-    fleet: Fleet, is_named_by_user: bool
-) -> None:
-    sources, copies, clients = fleet.pair(), [], [fleet.client(EAST), fleet.client(OHIO)]
+def _request_copies(fleet: Fleet, clients: list[Any]) -> list[dict[str, Any]]:
+    """Request a copy of a new pair. Only the second names its peer and has deletion protection."""
+    sources, copies = fleet.pair(), list[dict[str, Any]]()
     fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
     target = {"timestamp": time.time()}
     for dsql, source in zip(clients, sources, strict=True):
@@ -405,8 +402,19 @@ def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(
             dsql.create_cluster(
                 source={"pointInTime": {"sourceClusterIdentifier": source["identifier"], "target": target}},
                 multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in copies]},
+                deletionProtectionEnabled=bool(copies),
             )
         )
+    return copies
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("is_named_by_user", [False, True])
+def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(
+    fleet: Fleet, is_named_by_user: bool
+) -> None:
+    clients = [fleet.client(EAST), fleet.client(OHIO)]
+    copies = _request_copies(fleet, clients)
     token = clients[1].generate_db_connect_admin_auth_token(copies[1]["endpoint"])
     addresses, user = fleet.services[2].addresses, f"admin.{copies[1]['identifier']}"
     by_user = partial(psycopg.connect, host=addresses.pg_address, port=addresses.pg_port, user=user, dbname="postgres")
@@ -424,17 +432,8 @@ def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(
 
 @pytest.mark.release
 def test_a_copy_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
-    sources, copies, clients = fleet.pair(), [], [fleet.client(EAST), fleet.client(OHIO)]
-    fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
-    target = {"timestamp": time.time()}
-    for dsql, source in zip(clients, sources, strict=True):
-        copies.append(
-            dsql.create_cluster(
-                source={"pointInTime": {"sourceClusterIdentifier": source["identifier"], "target": target}},
-                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in copies]},
-                deletionProtectionEnabled=bool(copies),
-            )
-        )
+    clients = [fleet.client(EAST), fleet.client(OHIO)]
+    copies = _request_copies(fleet, clients)
     clients[0].update_cluster(
         identifier=copies[0]["identifier"], multiRegionProperties={"clusters": [copies[1]["arn"]]}
     )
