@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import zlib
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TypeVar
 
 import msgspec
@@ -14,6 +14,8 @@ from journal.environment import Disk
 from journal.errors import CorruptData, NodeFatal
 
 DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
+UNREADABLE = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
+"""The errors with which a disk or a file system reports that it has lost the data."""
 CHECKSUM_BYTES = 4
 
 Content = TypeVar("Content")
@@ -26,6 +28,17 @@ def fatal_io(failure: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise NodeFatal(f"{failure}: {error}") from error
+
+
+@contextmanager
+def reading(path: str) -> Iterator[None]:
+    """Convert an `UNREADABLE` error into CorruptData. Other errors say nothing about the file, and are passed on."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in UNREADABLE:
+            raise
+        raise CorruptData(f"{path} cannot be read: {error.strerror}") from error
 
 
 def read_file(disk: Disk, path: str) -> bytes:
@@ -45,12 +58,13 @@ def write_file(disk: Disk, path: str, content: bytes) -> None:
 
 
 def remove_durably(disk: Disk, path: str) -> None:
-    """Remove a file so that no crash brings it back. Raises NodeFatal.
+    """Remove a file, if it exists, so that no crash brings it back. Raises NodeFatal.
 
     A log segment that came back could follow a gap or a torn write, and both count as corruption.
     """
     with fatal_io(f"cannot remove {path}"):
-        disk.remove(path)
+        with suppress(FileNotFoundError):
+            disk.remove(path)
         disk.fsync_directory(path.rpartition("/")[0])
 
 
@@ -58,6 +72,12 @@ def encode_checked(value: object) -> bytes:
     """Encode a value as a CRC-32 followed by msgpack."""
     data = msgspec.msgpack.encode(value)
     return zlib.crc32(data).to_bytes(CHECKSUM_BYTES, "little") + data
+
+
+def read_checked(disk: Disk, path: str, model: type[Content]) -> Content:
+    """Read a file that holds the result of `encode_checked`. Raises CorruptData or OSError."""
+    with reading(path):
+        return decode_checked(path, read_file(disk, path), model)
 
 
 def decode_checked(path: str, content: bytes, model: type[Content]) -> Content:

@@ -60,7 +60,7 @@ class DiskFile(Protocol):
     def written(self, start: int, end: int) -> list[tuple[int, int]]:
         """Return the (start, end) byte ranges within the given range that may hold data, in order.
 
-        All other bytes in the range read as zeros.
+        All other bytes in the range read as zeros. Where the system allows it, the range leaves the page cache.
         """
         ...
 

@@ -3,9 +3,11 @@
     BorealError                deterministic = True   every replica gets the same error, and the node continues
       ├─ NodeFatal             deterministic = False  the node must stop: disk failure or a violated invariant
       │    ├─ CorruptData      a CRC, hash chain or format check failed
+      │    │    └─ DamagedEntry   that happened to the Raft log of a running node, which restarts to repair it
       │    ├─ HistoryDiffers   the node and its peers have committed different transactions
       │    ├─ DirectoryLost    the node's vote belongs to another data directory
       │    └─ MemberRemoved    the node is no longer a member of its cluster
+      ├─ DamagedHistory                               old events cannot be read; only their reader fails
       ├─ LinuxOnly                                    a feature is not available on this operating system
       └─ frontend.errors.SqlError                     an error reported to a client
 
@@ -64,6 +66,17 @@ class CorruptData(NodeFatal):
     """A file does not contain what was written. The message gives the file, the offset and the failed check."""
 
     sqlstate = "XX001"
+
+
+class DamagedEntry(CorruptData, RestartWanted):
+    """A running node cannot read an entry of its Raft log. Its next start drops the entry or fetches it."""
+
+
+class DamagedHistory(StatementFailed):
+    """A record of the event log is damaged. The node continues, and looks for a sound copy."""
+
+    sqlstate = "XX001"
+    hint = "The node repairs its journal if a sound copy exists. Retry shortly, and check `boreal status`."
 
 
 class LinuxOnly(BorealError):

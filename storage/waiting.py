@@ -53,10 +53,10 @@ class Pending:
 
     def __init__(self) -> None:
         self.is_done = False
-        self.error: ReadFailed | None = None
+        self.error: StatementFailed | None = None
         self.callbacks: list[Callable[[], object]] = []
 
-    def finish(self, error: ReadFailed | None = None) -> None:
+    def finish(self, error: StatementFailed | None = None) -> None:
         """Resume all who wait. They run inside this call and read again, so the store must be consistent by now."""
         self.is_done, self.error = True, error
         callbacks, self.callbacks = self.callbacks, []

@@ -39,7 +39,7 @@ from contextlib import aclosing
 from typing import Protocol
 
 from journal.configuration import Peer
-from journal.disk_files import fatal_io, read_file, remove_durably, write_file
+from journal.disk_files import fatal_io, read_file, reading, remove_durably, write_file
 from journal.environment import Disk
 from journal.errors import BorealError, CorruptData, DirectoryLost
 from journal.event import Event
@@ -64,15 +64,17 @@ class CatchUpMarker(enum.Enum):
     """The directory was empty. Until the node has caught up, it must not vote or acknowledge entries."""
 
 
-def read_mark(disk: Disk, directory: str) -> CatchUpMarker:
-    """Read the catch-up marker, or return `CatchUpMarker.NONE` if no catch-up was in progress. Raises CorruptData."""
+def read_mark(disk: Disk, directory: str, *, if_damaged: CatchUpMarker) -> CatchUpMarker:
+    """Read the catch-up marker, or return `CatchUpMarker.NONE` if no catch-up was in progress."""
     if _MARK not in disk.names(directory):
         return CatchUpMarker.NONE
-    content = read_file(disk, f"{directory}/{_MARK}")
+    path = f"{directory}/{_MARK}"
     try:
-        return CatchUpMarker(content or b"nothing")
-    except ValueError as error:
-        raise CorruptData(f"{directory}/{_MARK} has invalid content {content[:20]!r}") from error
+        with reading(path):
+            return CatchUpMarker(read_file(disk, path) or b"nothing")
+    except (ValueError, CorruptData):
+        logger.warning("%s is damaged; catching up again", path)
+        return if_damaged
 
 
 def write_mark(disk: Disk, directory: str, mark: CatchUpMarker) -> None:

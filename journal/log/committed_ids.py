@@ -49,7 +49,7 @@ class CommittedIds:
         Also return True if the id is already cached from outside that range.
 
         Raises:
-            CorruptData: The event log is damaged.
+            DamagedHistory: The event log is damaged.
         """
         async with self._reading:
             self._forget_later()

@@ -25,6 +25,10 @@ stored in files do not.
 loaded on demand. If it is missing or damaged, it is rebuilt from the segment. An intact index file is always correct,
 because a segment that is opened for appending has none.
 
+**Damage** fails only the reader that meets it, with `DamagedHistory`. Opening reads only the headers and the newest
+segment. If that one ends before a position that is known to be durable, the log continues at that position in a new
+segment, and the gap is repaired like any other damage (`journal.log.event_repair`).
+
 Cost: about 3 µs for a small event (1.2 to encode, 0.6 to hash, plus its share of the record and the write), and 1 ms
 per MiB for large ones.
 """
@@ -32,6 +36,8 @@ per MiB for large ones.
 from __future__ import annotations
 
 import contextlib
+import errno
+import logging
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -40,9 +46,10 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from journal.disk_files import DISK_FULL, fatal_io, remove_durably
+from journal.configuration import Configuration
+from journal.disk_files import DISK_FULL, fatal_io, reading, remove_durably, write_file
 from journal.environment import Disk
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import CorruptData, DamagedHistory, NodeFatal
 from journal.event import (
     GENESIS_HASH,
     ChainEnd,
@@ -54,33 +61,34 @@ from journal.event import (
     decode_event_head,
     decode_writes,
     encode_event_body,
-    ends_with_chunk,
 )
 from journal.log.committed_ids import CommittedIds
 from journal.log.compression import compress
 from journal.log.event_records import (
     EVENT_PREFIX_BYTES,
-    KIND_CHUNK,
     KIND_EVENTS,
     KIND_HEADER,
-    KIND_LAST_PART,
-    KIND_PART,
     OPEN_KINDS,
     bodies_of,
     count_events,
     events_of,
     first_timestamp,
+    kind_of_part,
 )
+from journal.log.event_repair import derive_header, end_segment_at
 from journal.log.event_segments import (
     CUT_NAME,
     FORMAT_VERSION,
+    REPAIR_NAME,
     EventCut,
     EventSegments,
     RetentionPoint,
     Segment,
     SegmentHeader,
     decode_header,
+    encode_header,
 )
+from journal.log.event_segments import FIRST_LSN as FIRST_LSN
 from journal.log.segment import (
     OVERHEAD_BYTES,
     READ_BYTES_DEFAULT,
@@ -91,16 +99,18 @@ from journal.log.segment import (
     preallocated_bytes,
     scan,
     segment_sequences,
+    sound_records,
 )
+from journal.log.snapshot import NOTHING, Snapshot
 from journal.log.sparse_index import STEP_BYTES, ScanStart, SparseIndex
 from journal.log.timelines import Timelines, load_timelines, save_timelines
+
+logger = logging.getLogger(__name__)
 
 SEGMENT_BYTES_DEFAULT = 64 << 20
 
 _SPARE_NAME = "events-spare.tmp"
-
-FIRST_LSN = 1 << 24
-"""The LSN of position 1. It is not 0, because PostgreSQL clients treat 0 as an invalid LSN."""
+_HEADER_READ_BYTES = 4096
 
 
 Part = tuple[Event, bytes]
@@ -166,8 +176,12 @@ class EventLog:
 
     Args:
         compressed: Whether to compress large records when writing. Compressed records can always be read.
+        durable: A point that the log has reached durably.
+        before_truncation: Called before anything is cut off the end, with the Raft index after which entries must be
+            applied again. It may raise, which leaves the segments as they are.
 
     Attributes:
+        files: The segments.
         position, commit_ts, hash: The values of the last complete event.
         raft_index: The last Raft entry whose events are all in this log. Entries without events are not recorded, so a
             restart may adjudicate some of them again, which has no effect.
@@ -184,14 +198,21 @@ class EventLog:
     is_remote = False
 
     def __init__(
-        self, disk: Disk, directory: str, *, segment_bytes: int = SEGMENT_BYTES_DEFAULT, compressed: bool = False
+        self,
+        disk: Disk,
+        directory: str,
+        *,
+        segment_bytes: int = SEGMENT_BYTES_DEFAULT,
+        compressed: bool = False,
+        durable: Snapshot = NOTHING,
+        before_truncation: Callable[[int], None] = lambda raft_index: None,
     ) -> None:
         self._disk = disk
         self._compressed = compressed
         self._directory = directory
         self._segment_bytes = segment_bytes
-        self._files = EventSegments(disk, directory)
-        self._segments = self._files.all
+        self.files = EventSegments(disk, directory)
+        self._segments = self.files.all
         self._dirty = False
         self._behind: deque[tuple[int, list[Event] | _QueuedEvent]] = deque()
         self.large_behind = 0
@@ -211,7 +232,7 @@ class EventLog:
         disk.make_directory(directory)
         self.timelines = load_timelines(disk, directory)
         self._lsn_offset = self.timelines.offset
-        self._open()
+        self._open(durable, before_truncation)
 
     def set_timelines(self, timelines: Timelines) -> None:
         """Record the timelines durably: in a restore, or on a new member before its first event. Raises OSError."""
@@ -295,8 +316,7 @@ class EventLog:
         event.previous_hash = self._part_hash
         event.hash = chain_hash(self._part_hash, body)
         payload = b"".join((len(body).to_bytes(4, "little"), event.hash, body))
-        kind = KIND_CHUNK if ends_with_chunk(packed) else KIND_PART if event.more else KIND_LAST_PART
-        self._write(kind, raft_index, event.position, event.commit_ts, payload)
+        self._write(kind_of_part(event, packed), raft_index, event.position, event.commit_ts, payload)
         self._advance(raft_index, event)
 
     def _advance(self, raft_index: int, last: Event) -> None:
@@ -374,7 +394,7 @@ class EventLog:
         active = self._segments[-1]
         self._dirty = False
         with fatal_io(f"event log: cannot fsync {active.path}"):
-            self._files.open(active).fsync()
+            self.files.open(active).fsync()
         return raft_index
 
     def close(self) -> None:
@@ -385,7 +405,7 @@ class EventLog:
 
     def abandon(self) -> None:
         """Close without writing anything."""
-        self._files.close()
+        self.files.close()
 
     # ---- reading ----------------------------------------------------------------------------------------------------
 
@@ -411,7 +431,7 @@ class EventLog:
 
     def beginnings(self) -> list[RetentionPoint]:
         """Return the points up to which old segments can be removed, oldest first. The newest segments are kept."""
-        return [each._replace(lsn=each.lsn + self._lsn_offset) for each in self._files.beginnings()]
+        return [each._replace(lsn=each.lsn + self._lsn_offset) for each in self.files.beginnings()]
 
     def segment_ends(self, lsn: int) -> list[RetentionPoint]:
         """Return the points at which a removal or a cut frees another segment, until one is at or after `lsn`."""
@@ -437,7 +457,7 @@ class EventLog:
         Raises:
             NodeFatal: A disk operation failed.
         """
-        self._files.remove_before(beginning._replace(lsn=beginning.lsn - self._lsn_offset))
+        self.files.remove_before(beginning._replace(lsn=beginning.lsn - self._lsn_offset))
 
     def cut_before(self, commit_ts: int) -> EventCut | None:
         """Return the record boundary after the last event before `commit_ts` (µs), or None if none is retained."""
@@ -451,7 +471,7 @@ class EventLog:
         header = SegmentHeader(
             FORMAT_VERSION, sequence, found.last + 1, last_ts, own, found.record.index, 0, lsn - self._lsn_offset, True
         )
-        return EventCut(RetentionPoint(found.last, last_ts, lsn), header, offset)
+        return EventCut(RetentionPoint(found.last, last_ts, lsn), header, offset, self.files.repairs_count)
 
     def begin_cut(self, cut: EventCut) -> Callable[[], None]:
         """Finish the segment of a cut, and return the slow part of the work, which may run in another thread.
@@ -459,13 +479,19 @@ class EventLog:
         `end_cut` then removes the events. No others may be removed in between. Both steps raise OSError, for example if
         the disk is full, and the log stays usable.
         """
-        if cut.header.sequence == self._segments[-1].header.sequence:
+        if cut.repairs_count != self.files.repairs_count:
+            raise OSError(errno.EAGAIN, "a segment of the event log has just been repaired")
+        self.finish_segment(cut.header.sequence)
+        return partial(self.files.copy_after, cut)
+
+    def finish_segment(self, sequence: int) -> None:
+        """Start a new segment if the one with this number is the newest. Raises OSError."""
+        if sequence == self._segments[-1].header.sequence:
             self._roll(self._reserved)
-        return partial(self._files.copy_after, cut)
 
     def end_cut(self, cut: EventCut) -> None:
         """Remove the events before a cut, under the same conditions as `remove_before`. Raises NodeFatal."""
-        self._files.replace_with_copy(cut)
+        self.files.replace_with_copy(cut)
 
     def read(self, position: int) -> Iterator[Event]:
         """Yield the events from `position` to the current end of the log.
@@ -479,7 +505,7 @@ class EventLog:
         last = self.position
         previous = b""
         for segment in segments:
-            for record in self._files.records(segment, self._files.index(segment).before_position(position)):
+            for record in self.files.records(segment, self.files.index(segment).before_position(position)):
                 if record.term == segment.header.next_position:
                     previous = previous or segment.header.previous_hash
                 for event in events_of(segment.path, record, previous):
@@ -520,13 +546,13 @@ class EventLog:
         for segment in segments:
             sequence = segment.header.sequence
             if after is None:
-                start = self._files.index(segment).before_position(position)
+                start = self.files.index(segment).before_position(position)
             elif sequence < after.sequence:
                 continue
             else:
                 start = ScanStart(after.offset, after.lsn - self._lsn_offset) if sequence == after.sequence else None
             lsn = (start.lsn if start is not None else segment.header.lsn) + self._lsn_offset
-            for record in self._files.records(segment, start, read_bytes):
+            for record in self.files.records(segment, start, read_bytes):
                 lsn += len(record.payload)
                 last = record.term + count_events(segment.path, record) - 1
                 if last >= position:
@@ -567,8 +593,23 @@ class EventLog:
         """Return the end of the complete events written so far, ignoring queued events."""
         return ChainEnd(self.position, self._complete_lsn, self.hash)
 
+    def snapshot(self, raft_index: int, configuration: Configuration, staged_from: int = 0) -> Snapshot:
+        """Return a Raft snapshot that says that the events written so far are those up to the entry `raft_index`."""
+        names, lsn = [member.name for member in configuration.members], self._complete_lsn
+        return Snapshot(
+            NOTHING.version,
+            raft_index,
+            self.position,
+            self.commit_ts,
+            self.hash,
+            names,
+            configuration,
+            lsn,
+            staged_from,
+        )
+
     def contains(self, end: ChainEnd) -> bool | None:
-        """Check whether another log, which ends at `end`, is a prefix of this one. Raises CorruptData.
+        """Check whether another log, which ends at `end`, is a prefix of this one. Raises DamagedHistory.
 
         Return None if this log has not written that position yet, or no longer retains it.
         """
@@ -581,7 +622,7 @@ class EventLog:
         # A search by position would read all parts of a large event.
         sequence, offset, lsn = self.boundary_near(end.lsn + self._lsn_offset - 1)
         segment, lsn = next(each for each in self._segments if each.header.sequence == sequence), lsn - self._lsn_offset
-        for record in self._files.records(segment, ScanStart(offset, lsn), 2 * STEP_BYTES):
+        for record in self.files.records(segment, ScanStart(offset, lsn), 2 * STEP_BYTES):
             if (lsn := lsn + len(record.payload)) >= end.lsn:
                 return any(own == end.hash for own, _ in bodies_of(segment.path, record))
         return False
@@ -590,7 +631,7 @@ class EventLog:
         """Return a record boundary at or shortly before `lsn`, or the oldest one if `lsn` is not retained."""
         lsn -= self._lsn_offset
         segment = self._segments[max(0, bisect_right([each.header.lsn for each in self._segments], lsn) - 1)]
-        start = self._files.index(segment).before_lsn(lsn) or ScanStart(0, segment.header.lsn)
+        start = self.files.index(segment).before_lsn(lsn) or ScanStart(0, segment.header.lsn)
         return RecordBoundary(segment.header.sequence, start.offset, start.lsn + self._lsn_offset)
 
     def find(self, key: LookupKey, value: int) -> EventPlace:
@@ -664,6 +705,8 @@ class EventLog:
                     return
                 if event.commit_ts > after_ts:
                     yield event
+                if event.commit_ts == through_ts and not event.more:
+                    return  # the next record may be the damaged one that the caller wants to compute
 
     def transaction_ids(self, after_ts: int, through_ts: int) -> Iterator[tuple[int, int]]:
         """Yield (commit_ts, txid) for the events with after_ts < commit_ts <= through_ts, without decoding writes.
@@ -684,7 +727,7 @@ class EventLog:
         while place and self._segments[place].header.open_part:
             place -= 1
         for segment in self._segments[place:]:
-            for record in self._files.records(segment, self._files.index(segment).before_time(after_ts)):
+            for record in self.files.records(segment, self.files.index(segment).before_time(after_ts)):
                 yield segment.path, record
 
     def verify(self) -> Iterator[int]:
@@ -693,9 +736,12 @@ class EventLog:
         Raises:
             CorruptData: A check failed.
         """
-        for event in self.verified_events():
-            if not event.more:
-                yield event.position
+        try:
+            for event in self.verified_events():
+                if not event.more:
+                    yield event.position
+        except DamagedHistory as error:
+            raise CorruptData(str(error)) from error
 
     def verified_events(self) -> Iterator[Event]:
         """Yield every event after verifying its CRC, position, timestamp and hash chain link.
@@ -703,7 +749,8 @@ class EventLog:
         Events appended during the iteration may be omitted.
 
         Raises:
-            CorruptData: A check failed. The message gives the file, the offset and the problem.
+            DamagedHistory: A record cannot be read.
+            CorruptData: Another check failed. The message gives the file, the offset and the problem.
         """
         self.write_behind()
         end = self.position, self.hash
@@ -713,7 +760,7 @@ class EventLog:
             header = segment.header
             if header.previous_hash != previous or header.next_position != position + 1 or header.open_part != part:
                 raise CorruptData(f"{segment.path} at offset 0: does not continue the chain at position {position}")
-            for record in self._files.records(segment, None):
+            for record in self.files.records(segment, None):
                 if (position, previous) == end:
                     return
                 where = f"{segment.path} at offset {record.offset}"
@@ -745,10 +792,10 @@ class EventLog:
             active = self._segments[-1]
         record = encode_record(active.header.sequence, kind, 0, raft_index, position, stored)
         try:
-            self._files.open(active).write(record, active.end)
+            self.files.open(active).write(record, active.end)
         except OSError as error:
             raise NodeFatal(f"event log: cannot write {active.path}: {error}") from error
-        self._files.active_index.note(position, commit_ts, active.end, self._lsn)
+        self.files.active_index.note(position, commit_ts, active.end, self._lsn)
         active.end += len(record)
         self._lsn += len(payload)
         self._dirty = True
@@ -757,12 +804,12 @@ class EventLog:
         """Start a new segment. The finished one is fsynced first, so that only the newest can have a torn write."""
         active = self._segments[-1]
         with fatal_io(f"event log: cannot fsync {active.path}"):
-            self._files.open(active).fsync()
-        self._files.save_index(active, self._files.active_index)
+            self.files.open(active).fsync()
+        self.files.save_index(active, self.files.active_index)
         self._create_segment(active.header.sequence + 1, size)
 
     def _create_segment(self, sequence: int, size: int) -> None:
-        path = self._files.path(sequence)
+        path = self.files.path(sequence)
         header = SegmentHeader(
             FORMAT_VERSION,
             sequence,
@@ -773,106 +820,186 @@ class EventLog:
             self._open_part,
             self._lsn,
         )
-        record = encode_record(sequence, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
+        record = encode_header(header)
         size = max(preallocated_bytes(sequence, self._segment_bytes), size + len(record) + OVERHEAD_BYTES)
         spare, self._has_spare = self._spare if self._has_spare else "", False  # consumed even if creation fails
         file = create_segment(self._disk, path, size, record, spare=spare)
-        self._files.add(Segment(path, header, len(record), file.size()), file)  # a spare may be larger than `size`
+        self.files.add(Segment(path, header, len(record), file.size()), file)  # a spare may be larger than `size`
 
     # ---- opening ----------------------------------------------------------------------------------------------------
 
-    def _open(self) -> None:
+    def _open(self, durable: Snapshot, before_truncation: Callable[[int], None]) -> None:
         names = self._disk.names(self._directory)
         self._has_spare = _SPARE_NAME in names
-        if CUT_NAME in names:
-            self._disk.remove(f"{self._directory}/{CUT_NAME}")
-        sequences = segment_sequences(names, "events-", self._files.path)
+        for unfinished in (CUT_NAME, REPAIR_NAME):
+            if unfinished in names:
+                self._disk.remove(f"{self._directory}/{unfinished}")
+
+        sequences = self._sequences(names)
         for sequence in sequences:
             newest = sequence == sequences[-1]
             segment = self._load_header(sequence, newest)
             if segment is not None:
                 if not (self._segments or segment.may_be_first or newest):
-                    self._files.remove_file(segment)  # left over from a removal that a crash interrupted
+                    self.files.remove_file(segment)  # left over from a removal that a crash interrupted
                     continue
                 while segment.header.is_cut and self._segments:  # the same, after a cut
-                    self._files.remove_file(self._segments.pop(0))
+                    self.files.remove_file(self._segments.pop(0))
                 if not segment.header.lsn:
                     segment.header.lsn = self._lsn_after_last()
                 self._segments.append(segment)
         if not self._segments:
+            if durable.position:
+                raise CorruptData(f"{self._directory} has no events, but position {durable.position} was durable")
             self._create_segment(sequences[-1] + 1 if sequences else 1, 0)
             return
-        while not self._load_tail(self._segments[-1]):
-            path = self._files.remove_newest().path
+
+        while not self._load_tail(self._segments[-1], durable, before_truncation):
+            path = self.files.remove_newest().path
             while self._segments and (header := self._segments[-1].header).open_part:
                 if header.next_position <= self.position:
                     break
-                path = self._files.remove_newest().path  # it has only parts of the same event, and need not be read
+                path = self.files.remove_newest().path  # it has only parts of the same event, and need not be read
             if not self._segments:
                 raise CorruptData(f"{path}: begins within an event, and no segment comes before it")
-        self._files.forget_indexes(self._segments[-1].header.sequence)
+        self.files.forget_indexes()
+
+    def _sequences(self, names: list[str]) -> range:
+        """Return the numbers of all segments, including lost ones that a gap or an index file reveals."""
+        present = segment_sequences(names, "events-")
+        indexed = set(segment_sequences(names, "events-", ".index")).difference(present)
+        lost = {each for each in indexed if self.files.read_index_file(each)[0] is not None}
+        if not present and not lost:
+            return range(0)
+
+        # An index file that is not next to the log belongs to a segment that was removed long ago.
+        first, last = (present[0], present[-1]) if present else (max(lost), max(lost))
+        while first - 1 in lost:
+            first -= 1
+        while last + 1 in lost:
+            last += 1
+        return range(first, last + 1)
 
     def _lsn_after_last(self) -> int:
         """Return the LSN just past the loaded segments, for a next segment whose header has no LSN."""
         if not self._segments:
             return FIRST_LSN
         last = self._segments[-1]
-        index = self._files.finished_index(last)
+        index = self.files.finished_index(last)
         begin = index.before_position(1 << 63)
         if begin is None:
             return last.header.lsn
-        return begin.lsn + sum([len(record.payload) for record in self._files.records(last, begin)])
+        return begin.lsn + sum([len(record.payload) for record in self.files.records(last, begin)])
 
     def _load_header(self, sequence: int, newest: bool) -> Segment | None:
-        path = self._files.path(sequence)
-        file = self._disk.open(path)
+        """Return a segment without reading its records, or None if it was incomplete and has been removed."""
+        path, size = self.files.path(sequence), 0
+        head, problem = None, f"{path} at offset 0: no segment header"
+        is_unfinished = False
         try:
-            head = next(scan(file, path, sequence, last=newest), None)
-            if head is None or head.kind != KIND_HEADER:
-                if newest and head is None:
-                    # The machine crashed while the segment was being created.
-                    remove_durably(self._disk, path)
-                    return None
-                raise CorruptData(f"{path} at offset 0: no segment header")
-            header = decode_header(path, head.payload)
-            return Segment(path, header, file.size(), file.size())
-        finally:
-            file.close()
+            with reading(path), contextlib.closing(self._disk.open(path)) as file:
+                size = file.size()
+                head = next(scan(file, path, sequence, last=newest, read_bytes=_HEADER_READ_BYTES), None)
+                is_unfinished = head is None and newest and not any(sound_records(file, path, sequence))
+        except FileNotFoundError:
+            problem = f"{path} is missing"
+        except CorruptData as error:
+            problem = str(error)
+        if head is not None and head.kind == KIND_HEADER:
+            return Segment(path, decode_header(path, head.payload), size, size)
 
-    def _load_tail(self, segment: Segment) -> bool:
-        """Recover the newest segment, truncating any torn record and the parts of an incomplete event.
+        # The index file is written only once the header is durable.
+        header = self.files.read_index_file(sequence)[0]
+        if header is None and is_unfinished:  # the machine crashed while the segment was being created
+            remove_durably(self._disk, path)
+            return None
+
+        previous = self._segments[-1] if self._segments else None
+        header = header or derive_header(self._disk, path, sequence, previous)
+        if header is None:
+            raise CorruptData(problem)
+        segment = Segment(path, header, size, size)
+        self.files.save_index(segment, self.files.read_index_file(sequence)[1])
+        self.files.suspect(sequence)
+        return segment
+
+    def _load_tail(self, segment: Segment, durable: Snapshot, before_truncation: Callable[[int], None]) -> bool:
+        """Recover the newest segment, truncating any torn or damaged end and the parts of an incomplete event.
 
         Return False if the incomplete event began in an earlier segment, in which case the caller must remove this one.
         """
         header = segment.header
+        complete_end, problem = self._read_tail(segment)
+        if self.position < durable.position:
+            if not durable.lsn:
+                raise CorruptData(problem or f"{segment.path} ends before position {durable.position}")
+            before_truncation(durable.raft_index)
+            self._continue_at(durable, segment)
+            return True
+
+        # Whatever follows is computed again from the Raft log.
+        before_truncation(max(self.raft_index, durable.raft_index))
+        if header.open_part and self.position < header.next_position:
+            return False
+        if problem:
+            logger.warning("%s; computing the events after position %d again", problem, self.position)
+        if not complete_end:  # the header itself is damaged or missing
+            record = encode_header(header)
+            with fatal_io(f"event log: cannot replace {segment.path}"):
+                write_file(self._disk, segment.path, record)
+            self.files.close()
+            complete_end = len(record)
+
+        self.files.active_index.cut(complete_end)
+        segment.end = complete_end
+        size = preallocated_bytes(header.sequence, self._segment_bytes)
+        segment.size = clean_tail("event log", self._disk, self.files.open(segment), segment.path, segment.end, size)
+        return True
+
+    def _read_tail(self, segment: Segment) -> tuple[int, str]:
+        """Move the end of the log to the last complete event before any damage in the newest segment.
+
+        Return the offset after that event, or 0 if not even the header is sound, and the damage or "".
+        """
+        header = segment.header
         self.position, self.commit_ts = header.next_position - 1, header.previous_ts
         self.hash, self.raft_index = header.previous_hash, header.raft_index
-        self._files.active_index = SparseIndex()
-        file = self._files.open(segment)
-        end = complete_end = -1
+        index = self.files.active_index = SparseIndex()
+        complete_end, problem = 0, ""
         lsn = self._lsn = header.lsn
         final: Record | None = None
-        for record in scan(file, segment.path, header.sequence, last=True):
-            end = record.end
-            if record.kind == KIND_HEADER:
-                complete_end = end
-                continue
-            if self._files.active_index.due(record.offset):
-                stamp = first_timestamp(segment.path, record)
-                self._files.active_index.note(record.term, stamp, record.offset, lsn)
-            lsn += len(record.payload)
-            if record.kind not in OPEN_KINDS:
-                complete_end, final, self._lsn = end, record, lsn
-        if header.open_part and final is None:
-            return False
-        self._files.active_index.cut(complete_end)
+        try:
+            for record in scan(self.files.open(segment), segment.path, header.sequence, last=True):
+                if record.kind == KIND_HEADER:
+                    complete_end = record.end
+                    continue
+                if index.due(record.offset):
+                    index.note(record.term, first_timestamp(segment.path, record), record.offset, lsn)
+                lsn += len(record.payload)
+                if record.kind not in OPEN_KINDS:
+                    complete_end, final, self._lsn = record.end, record, lsn
+        except (CorruptData, IndexError) as error:
+            problem = str(error)
+
         if final is not None:
             last = list(events_of(segment.path, final, b""))[-1]
             self.position, self.commit_ts, self.hash = last.position, last.commit_ts, last.hash
             self.raft_index = final.index
         self._part_hash, self._open_part = self.hash, 0
         self._complete_lsn = self._lsn
-        segment.end = complete_end
-        size = preallocated_bytes(header.sequence, self._segment_bytes)
-        segment.size = clean_tail("event log", self._disk, file, segment.path, segment.end, size)
-        return True
+        return complete_end, problem
+
+    def _continue_at(self, durable: Snapshot, segment: Segment) -> None:
+        """Finish the newest segment, which lacks durable events, and begin the next one after all durable events."""
+        logger.error("%s lacks events from position %d on; looking for a copy", segment.path, self.position + 1)
+        index = self.files.active_index
+        with fatal_io(f"event log: cannot continue after {segment.path}"):
+            with contextlib.closing(self._disk.open(segment.path, create=True)) as file:
+                segment.end = segment.size = end_segment_at(file, segment, durable, index)
+            self.files.save_index(segment, index)
+
+            self.position, self.commit_ts, self.raft_index = durable.position, durable.commit_ts, durable.raft_index
+            self.hash = self._part_hash = durable.hash
+            self._lsn = self._complete_lsn = durable.lsn
+            self._create_segment(segment.header.sequence + 1, 0)
+        self.files.suspect(segment.header.sequence)

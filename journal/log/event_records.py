@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from journal.errors import CorruptData
-from journal.event import HASH_BYTES, Event, UnknownFormat, decode_event, decode_event_head
+from journal.event import HASH_BYTES, Event, UnknownFormat, decode_event, decode_event_head, ends_with_chunk
 from journal.log.segment import Record
 
 KIND_HEADER = 1
@@ -26,6 +26,13 @@ OPEN_KINDS = (KIND_PART, KIND_CHUNK)
 _EVENT_KINDS = (KIND_EVENTS, KIND_LAST_PART, *OPEN_KINDS)
 
 EVENT_PREFIX_BYTES = 4 + HASH_BYTES
+
+
+def kind_of_part(event: Event, packed: bytes) -> int:
+    """Return the kind of the record for one part of a large event, whose encoded writes are `packed`."""
+    if ends_with_chunk(packed):
+        return KIND_CHUNK
+    return KIND_PART if event.more else KIND_LAST_PART
 
 
 def bodies_of(path: str, record: Record) -> Iterator[tuple[bytes, bytes]]:

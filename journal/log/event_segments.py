@@ -1,10 +1,14 @@
 """The files of an event log: segments, each with a header that gives its starting point and an index file.
 
     events-0000000007.log   header: position, timestamp, hash chain value and LSN at its start │ records …
-    events-0000000007.index written when the segment is finished; can be rebuilt
+    events-0000000007.index the sparse index, once the segment is finished │ a copy of the header; can be rebuilt
 
-Segments are removed oldest first, and each removal is made durable before the next, because a gap in the sequence is
-treated as corruption. A file that has been removed or not read recently is closed once its last reader is done.
+Segments are removed oldest first, each after its index file, and each removal is made durable before the next. A gap in
+the sequence, or an index file without its segment, therefore shows that a segment was lost. A file that has been
+removed or not read recently is closed once its last reader is done.
+
+**Damage.** A reader that meets a damaged record, or a segment that ends before the next one begins, gets
+`DamagedHistory`, and the segment becomes a *suspect*. `journal.runtime.repair` then rebuilds it.
 
 **Cuts.** To remove events up to a point within a segment, the segment is replaced by a copy with a new header, and with
 padding in place of those events. The other records keep their offsets, so readers can resume where they were. The
@@ -14,14 +18,16 @@ padding consists of header records, which readers of all releases skip.
 from __future__ import annotations
 
 import contextlib
+import mmap
 from collections import OrderedDict
 from collections.abc import Iterator
 from typing import NamedTuple
 
 import msgspec
 
-from journal.disk_files import fatal_io, read_file, remove_durably
+from journal.disk_files import encode_checked, fatal_io, read_checked, reading, write_file
 from journal.environment import Disk, DiskFile
+from journal.errors import CorruptData, DamagedHistory
 from journal.log import timelines
 from journal.log.event_records import KIND_HEADER, first_timestamp
 from journal.log.segment import (
@@ -32,14 +38,19 @@ from journal.log.segment import (
     decode_segment_header,
     encode_record,
     scan,
+    segment_sequences,
 )
-from journal.log.sparse_index import ScanStart, SparseIndex
+from journal.log.sparse_index import COLUMNS_COUNT, ScanStart, SparseIndex
 
 FORMAT_VERSION = 2
 """The layout is that of version 1. A release that reads only that one would misread the patches in updates."""
+FIRST_LSN = 1 << 24
+"""The LSN of position 1. It is not 0, because PostgreSQL clients treat 0 as an invalid LSN."""
 _OPEN_SEGMENTS_MAX = 16
 _COPIED_BYTES = 1 << 20
 CUT_NAME = "events-cut.tmp"
+REPAIR_NAME = "events-repair.tmp"
+_SEQUENCE_BYTES = 8
 
 
 class SegmentHeader(msgspec.Struct, array_like=True, omit_defaults=True):
@@ -96,6 +107,8 @@ class EventCut(NamedTuple):
     point: RetentionPoint
     header: SegmentHeader
     offset: int
+    repairs_count: int = 0
+    """`EventSegments.repairs_count` when the cut was chosen. A repair may move the records."""
 
 
 class EventSegments:
@@ -104,6 +117,7 @@ class EventSegments:
     Attributes:
         all: The segments, oldest first. Appends go to the last one.
         active_index: The sparse index of the newest segment.
+        repairs_count: The number of segments that have been replaced with a repaired copy.
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
@@ -113,22 +127,34 @@ class EventSegments:
         self._indexes: OrderedDict[int, SparseIndex] = OrderedDict()
         self.all: list[Segment] = []
         self.active_index = SparseIndex()
+        self.repairs_count = 0
+        self._suspects: set[int] = set()
+        self._last_suspect = mmap.mmap(-1, _SEQUENCE_BYTES)  # shared, so that a forked worker can report damage
 
     def path(self, sequence: int) -> str:
         """Return the path of the segment with this sequence number."""
         return f"{self._directory}/events-{sequence:010d}.log"
+
+    def _index_path(self, sequence: int) -> str:
+        return f"{self._directory}/events-{sequence:010d}.index"
+
+    def get(self, sequence: int) -> Segment | None:
+        """Return the segment with this sequence number, or None if the log does not have it."""
+        place = sequence - self.all[0].header.sequence
+        return self.all[place] if 0 <= place < len(self.all) else None
 
     def add(self, segment: Segment, file: DiskFile) -> None:
         """Register a newly created segment as the active one."""
         self.all.append(segment)
         self._keep_open(segment, file)
         self.active_index = SparseIndex()
+        self.save_index(segment, None)
 
     def remove_newest(self) -> Segment:
         """Delete and return the newest segment, which must not contain any complete event."""
         segment = self.all.pop()
         self._files.pop(segment.header.sequence, None)
-        remove_durably(self._disk, segment.path)
+        self.remove_file(segment)
         return segment
 
     def close(self) -> None:
@@ -175,12 +201,10 @@ class EventSegments:
                 contextlib.closing(self._disk.open(path, create=True)) as copy,
             ):
                 copy.truncate(0)
-                offset, payload = 0, msgspec.msgpack.encode(cut.header)
-                while offset < cut.offset:  # a removed record is always larger than the growth of the header
-                    copy.write(encode_record(cut.header.sequence, KIND_HEADER, 0, 0, 0, payload), offset)
-                    offset += OVERHEAD_BYTES + len(payload)
-                    left = max(cut.offset - offset - OVERHEAD_BYTES, 0)
-                    payload = bytes(left if left < 2 * _COPIED_BYTES else _COPIED_BYTES)
+                header = encode_header(cut.header)
+                copy.write(header, 0)
+                # A removed record is always larger than the growth of the header.
+                write_padding(copy, cut.header.sequence, len(header), cut.offset)
                 for offset in range(cut.offset, segment.end, _COPIED_BYTES):
                     copy.write(source.read(min(_COPIED_BYTES, segment.end - offset), offset), offset)
                 copy.fsync()
@@ -194,9 +218,7 @@ class EventSegments:
         old, sequence = self._segment_of(cut), cut.header.sequence
         index = self.index(old).after(ScanStart(cut.offset, cut.header.lsn), cut.point.position, cut.point.commit_ts)
         with fatal_io(f"event log: cannot replace {old.path}"):
-            with contextlib.suppress(FileNotFoundError):
-                self._disk.remove(_index_path(old))
-            self._disk.fsync_directory(self._directory)
+            self._remove_index(sequence)
             self._disk.rename(f"{self._directory}/{CUT_NAME}", old.path)
             self._disk.fsync_directory(self._directory)
         old.is_replaced = True
@@ -209,35 +231,99 @@ class EventSegments:
     def remove_file(self, segment: Segment) -> None:
         """Remove a segment's files, durably. Raises NodeFatal."""
         with fatal_io(f"event log: cannot remove {segment.path}"):
-            with contextlib.suppress(FileNotFoundError):
-                self._disk.remove(_index_path(segment))
-            self._disk.remove(segment.path)
+            self._remove_index(segment.header.sequence)
+            with contextlib.suppress(FileNotFoundError):  # it may have been lost
+                self._disk.remove(segment.path)
             self._disk.fsync_directory(self._directory)
+
+    def _remove_index(self, sequence: int) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            self._disk.remove(self._index_path(sequence))
+        self._disk.fsync_directory(self._directory)
+
+    # ---- damage -----------------------------------------------------------------------------------------------------
+
+    def suspect(self, sequence: int) -> None:
+        """Have a segment checked and repaired. A forked worker may call this too."""
+        self._suspects.add(sequence)
+        self._last_suspect[:] = sequence.to_bytes(_SEQUENCE_BYTES, "little")
+
+    def take_suspects(self) -> set[int]:
+        """Return the numbers of the segments that have become suspects since the last call."""
+        suspects, self._suspects = self._suspects, set()
+        if sequence := int.from_bytes(self._last_suspect[:], "little"):
+            self._last_suspect[:] = bytes(_SEQUENCE_BYTES)
+            suspects.add(sequence)
+        return suspects
+
+    @property
+    def repair_path(self) -> str:
+        """Return the path at which the repaired copy of a segment is written."""
+        return f"{self._directory}/{REPAIR_NAME}"
+
+    def replace_with_repaired(self, segment: Segment, index: SparseIndex, end: int) -> None:
+        """Replace a finished segment with the durable file at `repair_path`, of `end` bytes. Raises NodeFatal."""
+        sequence = segment.header.sequence
+        assert segment is self.get(sequence)
+        assert segment is not self.all[-1]
+
+        # The old index must not outlive a crash, because the records may have moved.
+        with fatal_io(f"event log: cannot replace {segment.path}"):
+            write_file(self._disk, self._index_path(sequence), encode_checked([msgspec.msgpack.encode(segment.header)]))
+            self._disk.rename(self.repair_path, segment.path)
+            self._disk.fsync_directory(self._directory)
+
+        segment.end = segment.size = end
+        self.repairs_count += 1
+        self._files.pop(sequence, None)
+        self._indexes.pop(sequence, None)
+        self.save_index(segment, index)
 
     # ---- reading ----------------------------------------------------------------------------------------------------
 
     def records(
         self, segment: Segment, begin: ScanStart | None, read_bytes: int = READ_BYTES_DEFAULT
     ) -> Iterator[Record]:
-        """Yield the records from `begin` (the first record if None) to the segment's current end."""
-        newest = segment is self.all[-1]
-        end = segment.end
-        sequence = segment.header.sequence
-        file, start = self.open(segment), begin.offset if begin is not None else 0
-        for record in scan(file, segment.path, sequence, start=start, last=newest, end=end, read_bytes=read_bytes):
-            if record.kind != KIND_HEADER:
-                yield record
+        """Yield the records from `begin` (the first record if None) to the segment's current end.
+
+        Raises:
+            DamagedHistory: A record is damaged or missing.
+            IndexError: The segment has been removed.
+        """
+        sequence, end = segment.header.sequence, segment.end
+        following = self.get(sequence + 1)
+        offset, lsn = begin or ScanStart(0, segment.header.lsn)
+        try:
+            file = self.open(segment)
+            for record in scan(file, segment.path, sequence, start=offset, last=False, end=end, read_bytes=read_bytes):
+                offset = record.end
+                if record.kind != KIND_HEADER:
+                    lsn += len(record.payload)
+                    yield record
+
+            # A file that is truncated, outdated or zeroed at its end looks like a shorter segment.
+            is_short = offset < end < segment.size if following is None else lsn < following.header.lsn
+            if is_short and segment is self.get(sequence):
+                raise CorruptData(f"{segment.path} at offset {offset}: the last records are missing")
+        except CorruptData as error:
+            self.suspect(sequence)
+            if following is None or lsn < following.header.lsn:  # otherwise the damage is in the unused space
+                raise DamagedHistory(str(error)) from error
 
     def open(self, segment: Segment) -> DiskFile:
-        """Return the segment's open file. Raises IndexError if the segment has been removed."""
+        """Return the segment's open file. Raises IndexError if it has been removed, and CorruptData if it is lost."""
         if segment.is_replaced:
             raise IndexError(f"position {segment.header.next_position} is no longer retained")
         sequence = segment.header.sequence
         file = self._files.get(sequence)
         if file is None:
             try:
-                file = self._disk.open(segment.path)
+                with reading(segment.path):
+                    file = self._disk.open(segment.path)
             except FileNotFoundError as error:
+                # The list of a forked worker may be outdated, so only the index file tells a loss from a removal.
+                if self.read_index_file(sequence)[0] is not None:
+                    raise CorruptData(f"{segment.path} is missing") from error
                 raise IndexError(f"position {segment.header.next_position} is no longer retained") from error
             self._keep_open(segment, file)
         return file
@@ -262,53 +348,89 @@ class EventSegments:
 
     def finished_index(self, segment: Segment) -> SparseIndex:
         """Load the index of a finished segment from disk, or rebuild it if it is missing or damaged."""
-        return self._load_index(segment) or self._make_index(segment)
+        header, index = self.read_index_file(segment.header.sequence)
+        is_current = header is None or header.next_position == segment.header.next_position  # it may predate a cut
+        return index if index is not None and is_current else self._make_index(segment)
 
-    def _load_index(self, segment: Segment) -> SparseIndex | None:
+    def read_index_file(self, sequence: int) -> tuple[SegmentHeader | None, SparseIndex | None]:
+        """Return (copy of the header, index) from a segment's index file. Each is None if it is missing or damaged."""
+        path = self._index_path(sequence)
         try:
-            return SparseIndex.decode(read_file(self._disk, _index_path(segment)))
-        except FileNotFoundError:
-            return None
+            contents = read_checked(self._disk, path, list[bytes])
+        except (FileNotFoundError, CorruptData):
+            return None, None
+
+        # Release 0.2.0 writes only the columns, and a segment that is being appended to has only the header.
+        header = decode_header(path, contents[-1]) if len(contents) in (1, COLUMNS_COUNT + 1) else None
+        index = SparseIndex.decode(contents[:COLUMNS_COUNT]) if len(contents) >= COLUMNS_COUNT else None
+        return header, index
 
     def _make_index(self, segment: Segment) -> SparseIndex:
         index = SparseIndex()
         lsn = segment.header.lsn
-        for record in self.records(segment, None):
-            index.note(record.term, first_timestamp(segment.path, record), record.offset, lsn)
-            lsn += len(record.payload)
+        try:
+            for record in self.records(segment, None):
+                index.note(record.term, first_timestamp(segment.path, record), record.offset, lsn)
+                lsn += len(record.payload)
+        except DamagedHistory:
+            return index  # it serves the readers of the records before the damage, until the repair replaces it
         self.save_index(segment, index)
         return index
 
-    def save_index(self, segment: Segment, index: SparseIndex) -> None:
-        """Write the segment's index file, without an fsync and ignoring errors, because it can be rebuilt."""
-        try:
-            file = self._disk.open(_index_path(segment), create=True)
-            try:
-                data = index.encode()
-                file.write(data, 0)
-                file.truncate(len(data))
-            finally:
-                file.close()
-        except OSError:
-            return
+    def save_index(self, segment: Segment, index: SparseIndex | None) -> None:
+        """Durably write a segment's index file, with only the header if `index` is None.
 
-    def forget_indexes(self, first: int) -> None:
-        """Remove the index files of segment `first` and later, and those of segments that were removed.
+        The file can be rebuilt, so errors are ignored.
+        """
+        content = encode_checked([*(index.encode() if index else ()), msgspec.msgpack.encode(segment.header)])
+        path = self._index_path(segment.header.sequence)
+        with contextlib.suppress(OSError), contextlib.closing(self._disk.open(path, create=True)) as file:
+            is_new = not file.size()
+            file.write(content, 0)
+            file.truncate(len(content))
+            file.fsync()
+            if is_new:
+                self._disk.fsync_directory(self._directory)
 
-        Segment `first` is about to be appended to. If it was once finished and then truncated, its old index would
+    def renew_index_file(self, segment: Segment) -> None:
+        """Write a segment's index file again if it lacks the copy of the header, with the index if that is at hand."""
+        sequence = segment.header.sequence
+        header, index = self.read_index_file(sequence)
+        if header != segment.header:
+            self.save_index(segment, index if header is None else None)
+
+    def forget_indexes(self) -> None:
+        """Remove the index of the newest segment, and the index files of segments that the log does not have.
+
+        The newest segment is about to be appended to. If it was once finished and then truncated, its old index would
         become wrong, and the index that replaces it might not survive a crash.
         """
-        oldest = self.all[0].header.sequence
-        stale = [
-            name for name in self._disk.names(self._directory) if name.startswith("events-") and name.endswith(".index")
-        ]
-        stale = [name for name in stale if not oldest <= int(name[7:-6]) < first]
-        if not stale:
-            return
-        with fatal_io(f"event log: cannot remove {stale[0]} from {self._directory}"):
-            for name in stale:
-                self._disk.remove(f"{self._directory}/{name}")
-            self._disk.fsync_directory(self._directory)
+        newest = self.all[-1]
+        indexed = segment_sequences(self._disk.names(self._directory), "events-", ".index")
+        is_current = self.read_index_file(newest.header.sequence) == (newest.header, None)
+        with fatal_io(f"event log: cannot remove an index file from {self._directory}"):
+            for sequence in indexed:
+                if self.get(sequence) is None or (sequence == newest.header.sequence and not is_current):
+                    self._remove_index(sequence)
+        if not is_current:
+            self.save_index(newest, None)
+
+
+def encode_header(header: SegmentHeader) -> bytes:
+    """Return the first record of a segment."""
+    return encode_record(header.sequence, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
+
+
+def write_padding(file: DiskFile, sequence: int, offset: int, end: int) -> None:
+    """Fill a range, which must be empty or have room for a record, with records that readers skip. Raises OSError."""
+    while offset < end:
+        left = end - offset - OVERHEAD_BYTES
+        assert left >= 0
+        record = encode_record(
+            sequence, KIND_HEADER, 0, 0, 0, bytes(left if left < 2 * _COPIED_BYTES else _COPIED_BYTES)
+        )
+        file.write(record, offset)
+        offset += len(record)
 
 
 def begin_log(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
@@ -324,13 +446,8 @@ def begin_log(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
         if name != timelines.FILE_NAME:
             disk.remove(f"{directory}/{name}")
     disk.fsync_directory(directory)
-    header = msgspec.structs.replace(beginning, version=FORMAT_VERSION, sequence=1)
-    record = encode_record(1, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
+    record = encode_header(msgspec.structs.replace(beginning, version=FORMAT_VERSION, sequence=1))
     create_segment(disk, f"{directory}/events-{1:010d}.log", len(record), record).close()
-
-
-def _index_path(segment: Segment) -> str:
-    return segment.path.removesuffix(".log") + ".index"
 
 
 def decode_header(path: str, payload: bytes) -> SegmentHeader:

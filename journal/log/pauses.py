@@ -9,11 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import logging
 
-from journal.disk_files import decode_checked, encode_checked, read_file, write_file
+from journal.disk_files import encode_checked, read_checked, remove_durably, write_file
 from journal.environment import Disk
+from journal.errors import CorruptData
 from journal.log.event_log import EventLog
 from journal.pacing import OTHERS_SHARE
+
+logger = logging.getLogger(__name__)
 
 PAUSES_MAX = 4096
 _NAME = "pauses"
@@ -24,14 +28,20 @@ _Pause = tuple[int, int]
 
 
 class Pauses:
-    """The pauses of `events`, kept in its `directory` so that they are replaced with it. Raises CorruptData."""
+    """The pauses of `events`, kept in its `directory` so that they are replaced with it."""
 
     def __init__(self, disk: Disk, directory: str, events: EventLog) -> None:
         self._disk = disk
         self._events = events
         self._path = path = f"{directory}/{_NAME}"
-        exists = _NAME in disk.names(directory)
-        self._pauses = decode_checked(path, read_file(disk, path), list[_Pause]) if exists else []
+        try:
+            self._pauses = read_checked(disk, path, list[_Pause]) if _NAME in disk.names(directory) else []
+        except CorruptData as error:
+            logger.warning(
+                "%s; the commit times of removed events can no longer be compared with those of peers", error
+            )
+            self._pauses = []
+            remove_durably(disk, path)
 
     def excludes(self, commit_ts: int) -> bool:
         """Check whether the log has certainly never had an event with this commit timestamp (µs)."""
@@ -40,7 +50,7 @@ class Pauses:
     async def remember(self, after_ts: int, through_ts: int) -> None:
         """Durably add the pauses up to the commit timestamp `through_ts` (µs), and forget those up to `after_ts`.
 
-        No events may be removed meanwhile. Raises OSError or CorruptData.
+        No events may be removed meanwhile. Raises OSError or DamagedHistory.
         """
         longest = sorted(each for each in self._pauses if each[1] > after_ts)  # a sorted list is a heap
         # A crash may have prevented the removal of events whose pauses are already known.

@@ -24,6 +24,10 @@ of term and vote are records too, and become durable with the same fsync as entr
 **Memory.** Only the newest entries (4 MiB) and unwritten entries are kept in memory. Older ones are read from disk when
 a lagging peer or a large transaction needs them. Each entry keeps 20 bytes of location data in memory.
 
+**Damage.** A damaged log cannot be opened. `journal.log.raft_salvage` then writes what is needed into a new segment,
+which makes all earlier ones *obsolete*. They stay until compaction would have deleted them, because their sound entries
+may be the last copies.
+
 **Full disk.** Space is reserved one segment at a time. `reserve` reports in advance whether an entry fits, so the
 leader can reject a proposal instead of failing. Any later write failure, and every failed fsync, raises NodeFatal.
 After a failed fsync the state of the disk is unknown, so the node must not respond to anything.
@@ -36,15 +40,16 @@ import socket
 from array import array
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any, NamedTuple
 
 import msgspec
 from pysyncobj.journal import Journal
 
-from journal.disk_files import DISK_FULL, fatal_io, remove_durably
+from journal.disk_files import DISK_FULL, fatal_io, read_checked, reading, remove_durably
 from journal.environment import Disk, DiskFile
-from journal.errors import CorruptData, HistoryDiffers, NodeFatal
+from journal.errors import CorruptData, DamagedEntry, HistoryDiffers, NodeFatal
 from journal.event import EntryKind, UnknownFormat
 from journal.log.segment import (
     HEADER_BYTES,
@@ -70,9 +75,10 @@ FORMAT_VERSION = 2
 SEGMENT_BYTES_DEFAULT = 32 << 20
 TAIL_BYTES_DEFAULT = 4 << 20
 
-_KIND_HEADER = 1
-_KIND_ENTRY = 2
-_KIND_TERM = 3
+KIND_HEADER = 1
+KIND_ENTRY = 2
+KIND_TERM = 3
+LOSS_NAME = "loss"
 _MEMBERSHIP = int(EntryKind.MEMBERSHIP)
 _SPARE_NAME = "raft-spare.tmp"
 _ZEROS_BYTES = 256 << 10
@@ -82,7 +88,9 @@ for many fsyncs.
 """
 
 
-class _SegmentHeader(msgspec.Struct, array_like=True):
+class RaftHeader(msgspec.Struct, array_like=True):
+    """The first record of a segment."""
+
     version: int
     sequence: int
     first_index: int
@@ -92,6 +100,87 @@ class _SegmentHeader(msgspec.Struct, array_like=True):
     """If not negative, this segment starts a new log whose first entry has this term, and all earlier segments are
     obsolete (see `begin_after`).
     """
+    keeps_obsolete: bool = False
+    """Whether the obsolete segments are those of a damaged log, which are not deleted immediately."""
+
+
+class LogPoint(msgspec.Struct, array_like=True, frozen=True):
+    """A point up to which the log's files are durable.
+
+    Attributes:
+        last: (term, index) of the last entry before the point.
+        term, voted_for: The term and the vote at that point, or later ones.
+        is_end: Whether the log was closed there.
+    """
+
+    sequence: int = 0
+    offset: int = 0
+    last: tuple[int, int] = (0, 0)
+    term: int = 0
+    voted_for: str | None = None
+    is_end: bool = False
+
+
+class Loss(msgspec.Struct, array_like=True, frozen=True):
+    """What damage has taken from a member's log. It restricts the member's votes until the member has caught up.
+
+    Attributes:
+        last: (term, index) of the last entry that the log is known to have had.
+        applied_index: The last entry that the member had applied.
+        is_exact: Whether the log certainly had no later entry, and no later term or vote than it has now.
+    """
+
+    last: tuple[int, int] = (0, 0)
+    applied_index: int = 0
+    is_exact: bool = False
+
+
+class WrittenSegment(NamedTuple):
+    """A segment's number, its path, and the offset up to which it has been written."""
+
+    sequence: int
+    path: str
+    end: int
+
+
+def segment_path(directory: str, sequence: int) -> str:
+    """Return the path of the segment with this number."""
+    return f"{directory}/raft-{sequence:010d}.log"
+
+
+def decode_raft_header(path: str, payload: bytes) -> RaftHeader:
+    """Decode a segment's header record. Raises UnknownFormat or CorruptData."""
+    return decode_segment_header("Raft log", path, payload, RaftHeader, FORMAT_VERSION)
+
+
+def load_loss(disk: Disk, directory: str) -> Loss | None:
+    """Return the loss that is recorded in a log's directory, or None. A damaged record stands for a loss of unknown size."""
+    try:
+        return read_checked(disk, f"{directory}/{LOSS_NAME}", Loss)
+    except FileNotFoundError:
+        return None
+    except CorruptData:
+        return Loss()
+
+
+def check_segment(disk: Disk, segment: WrittenSegment, step_bytes: int) -> Iterator[None]:
+    """Read a segment from the disk in steps, and verify its records. It may run in another thread.
+
+    Raises:
+        CorruptData: The segment is damaged or unreadable.
+        OSError: It has been removed, or cannot be read for a reason that says nothing about its content.
+    """
+    sequence, path, end = segment
+    offset, pause_at = 0, step_bytes
+    with reading(path), closing(disk.open(path)) as file:
+        file.written(0, end)  # this evicts the cached pages, which would hide damage on the disk
+        for record in scan(file, path, sequence, last=False, end=end, read_bytes=4 * step_bytes):
+            offset = record.end
+            if offset > pause_at:
+                pause_at = offset + step_bytes
+                yield
+    if offset < end:
+        raise CorruptData(f"{path} at offset {offset}: the last records are missing")
 
 
 class _Segment:
@@ -141,9 +230,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         segment_bytes: Size of a segment, except for the first few, which are smaller. A larger entry gets a segment of
             its own.
         tail_bytes: Total size of the newest entries that are kept in memory.
+        durable: A point that the files have reached. What precedes it is never taken for a torn write.
+        is_deferred: Leave the end of the files as it is, until the caller has checked it and calls `finish_opening`.
 
     Raises:
-        CorruptData: The existing files are damaged.
+        CorruptData: The existing files are damaged. No entry has been removed.
         UnknownFormat: A newer version of Boreal wrote the files.
     """
 
@@ -154,8 +245,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         *,
         segment_bytes: int = SEGMENT_BYTES_DEFAULT,
         tail_bytes: int = TAIL_BYTES_DEFAULT,
+        durable: LogPoint | None = None,
+        is_deferred: bool = False,
     ) -> None:
         self._disk = disk
+        self._durable = durable or LogPoint()
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._tail_bytes = tail_bytes
@@ -174,6 +268,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._voted_for: str | None = None
         self._batch = 1
         self._restarts_in = -1
+        self._next_sequence, self._is_old_format = 1, False
         self.last_index = 0
         """Index of the newest entry, durable or not."""
         self.durable_index = 0
@@ -188,8 +283,18 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         """Indices of the retained membership entries."""
         self.memberships_version = 0
         """Changes whenever `memberships` does."""
+        self.obsolete: list[int] = []
+        """Numbers of the remaining segments of a damaged log that this one has replaced."""
         disk.make_directory(directory)
-        self._open()
+        self.loss = load_loss(disk, directory)
+        """What this log has lost through damage, until `end_loss`."""
+        try:
+            self._open()
+            if not is_deferred:
+                self.finish_opening()
+        except BaseException:
+            self.abandon()
+            raise
 
     # ---- what pysyncobj calls ---------------------------------------------------------------------------------------
 
@@ -240,7 +345,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._firsts[-1] = idx
         if idx != self.last_index + 1:
             raise NodeFatal(f"Raft log: entry {idx} does not follow entry {self.last_index}")
-        self._write(_KIND_ENTRY, idx, term, command)
+        self._write(KIND_ENTRY, idx, term, command)
         self.last_index = self._visible = idx
         entry = (command, idx, term)
         self._last_entry = entry
@@ -280,7 +385,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             return
         self._term = term
         self._voted_for = votedForNodeId
-        self._write(_KIND_TERM, 0, term, msgspec.msgpack.encode(votedForNodeId))
+        self._write(KIND_TERM, 0, term, msgspec.msgpack.encode(votedForNodeId))
 
     def getCurrentTerm(self) -> int:
         """Return the current term."""
@@ -322,17 +427,20 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._last_entry = self.entry(self.last_index) if self.last_index >= self._first else None
 
     def entry(self, index: int) -> Entry:
-        """Return the entry with this Raft index, from memory or disk."""
+        """Return the entry with this Raft index, from memory or disk. Raises DamagedEntry."""
         position = index - self._tail_first
         if 0 <= position < len(self._tail):
             return self._tail[position]
         segment = self._segment_of(index)
         place = index - segment.first_index
-        record = read_record(
-            segment.file, segment.path, segment.sequence, segment.offsets[place], segment.lengths[place]
-        )
-        if record.index != index or record.kind != _KIND_ENTRY:
-            raise CorruptData(f"{segment.path} at offset {record.offset}: expected entry {index}, found {record.index}")
+        try:
+            record = read_record(
+                segment.file, segment.path, segment.sequence, segment.offsets[place], segment.lengths[place]
+            )
+        except CorruptData as error:
+            raise DamagedEntry(str(error)) from None
+        if record.index != index or record.kind != KIND_ENTRY:
+            raise DamagedEntry(f"{segment.path} at offset {record.offset}: expected entry {index}, not {record.index}")
         return record.payload, index, record.term
 
     def entries(self, index: int, count: int) -> list[Entry]:
@@ -371,6 +479,32 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             for place, found in enumerate(segment.kinds)
             if found == kind and segment.first_index + place <= through
         ]
+
+    def point_after(self, index: int) -> LogPoint | None:
+        """Return the point after a durable entry, or None if the log does not have that entry."""
+        if not self._first <= index <= self.durable_index:
+            return None
+        segment = self._segment_of(index)
+        place = index - segment.first_index
+        offset = segment.offsets[place] + segment.lengths[place] + OVERHEAD_BYTES
+        return LogPoint(segment.sequence, offset, (segment.terms[place], index), self._term, self._voted_for)
+
+    @property
+    def end_point(self) -> LogPoint:
+        """Return the point at which the log has been closed."""
+        assert not self.dirty
+        active, last = self._segments[-1], (self._term_at(self.last_index), self.last_index)
+        return LogPoint(active.sequence, active.end, last, self._term, self._voted_for, is_end=True)
+
+    def written_segments(self) -> list[WrittenSegment]:
+        """Return the segments that are not obsolete, oldest first."""
+        return [WrittenSegment(each.sequence, each.path, each.end) for each in self._segments]
+
+    def end_loss(self) -> None:
+        """Durably record that the log again has everything that the member must have. Raises NodeFatal."""
+        if self.loss is not None:
+            remove_durably(self._disk, f"{self._directory}/{LOSS_NAME}")
+            self.loss = None
 
     def reserve(self, size: int) -> bool:
         """Ensure that `size` bytes of entries can be written. Return False if the disk is full."""
@@ -444,15 +578,16 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     def compact(self, index: int) -> None:
         """Delete the segments that hold only entries below `index`. Those entries must be durable and applied.
 
-        The newest entry and at least one segment are always kept.
+        The newest entry and at least one segment are always kept, and so is everything while there is a `loss`.
         """
         dropped = False
-        while len(self._segments) > 1:
+        while len(self._segments) > 1 and self.loss is None:
             oldest = self._segments[0]
             # A truncation may have left the segments in between empty.
             successor = next((each for each in self._segments[1:] if each.offsets), None)
             if oldest.next_index > index or successor is None or successor.first_index > self.durable_index:
                 break
+            self._remove_obsolete()  # first, because only the header of `oldest` marks them as obsolete
             self._remove(oldest)
             del self._segments[0], self._firsts[0]
             dropped = True
@@ -469,7 +604,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     @property
     def first_sequence(self) -> int:
         """Return the number of the oldest segment."""
-        return self._segments[0].sequence
+        return self.obsolete[0] if self.obsolete else self._segments[0].sequence
 
     def seal(self) -> int:
         """Start a new segment, so that `compact` can delete all present entries, and return its number.
@@ -523,7 +658,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
                 self._roll(len(payload))
             active = self._segments[-1]
         record = encode_record(active.sequence, kind, self._batch, index, term, payload)
-        if kind == _KIND_ENTRY:
+        if kind == KIND_ENTRY:
             if not active.offsets:
                 active.first_index = self._firsts[-1] = index
             active.append(active.end + self._buffered, payload, term)
@@ -547,8 +682,10 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     def _create_segment(self, sequence: int, first_index: int, size: int, *, restarts_in: int = -1) -> None:
         path = self._path(sequence)
         spare = f"{self._directory}/{_SPARE_NAME}"
-        header = _SegmentHeader(FORMAT_VERSION, sequence, first_index, self._term, self._voted_for, restarts_in)
-        record = encode_record(sequence, _KIND_HEADER, self._batch, first_index, 0, msgspec.msgpack.encode(header))
+        header = RaftHeader(
+            FORMAT_VERSION, sequence, first_index, self._term, self._voted_for, restarts_in, bool(self.obsolete)
+        )
+        record = encode_record(sequence, KIND_HEADER, self._batch, first_index, 0, msgspec.msgpack.encode(header))
         size = max(preallocated_bytes(sequence, self._segment_bytes), size + 2 * OVERHEAD_BYTES + len(record) + 4096)
         try:
             file = create_segment(self._disk, path, size, record, spare=spare)
@@ -581,6 +718,10 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         segment.file.close()
         remove_durably(self._disk, segment.path)
 
+    def _remove_obsolete(self) -> None:
+        while self.obsolete:
+            remove_durably(self._disk, self._path(self.obsolete.pop(0)))
+
     def _note_membership(self, index: int) -> None:
         self.memberships.append(index)
         self.memberships_version += 1
@@ -594,7 +735,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     # ---- reading ----------------------------------------------------------------------------------------------------
 
     def _path(self, sequence: int) -> str:
-        return f"{self._directory}/raft-{sequence:010d}.log"
+        return segment_path(self._directory, sequence)
 
     def _segment_of(self, index: int) -> _Segment:
         if not self._first <= index <= self.last_index:
@@ -616,47 +757,80 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         for name in names:
             if name.endswith(".making"):
                 self._disk.remove(f"{self._directory}/{name}")
-        sequences = segment_sequences(names, "raft-", self._path)
+
+        sequences = segment_sequences(names, "raft-")
+        if restart := self._last_restart(sequences):
+            place = sequences.index(restart.sequence)
+            self.obsolete, sequences = sequences[:place], sequences[place:]
+        for expected, sequence in enumerate(sequences, sequences[0] if sequences else 0):
+            if sequence != expected:
+                raise CorruptData(f"{self._path(expected)} is missing; {self._path(sequence)} follows")
+        if self._durable.sequence > max(sequences, default=0):
+            raise CorruptData(f"{self._path(self._durable.sequence)} is missing")
+
         versions = [self._load(each, first=each == sequences[0], last=each == sequences[-1]) for each in sequences]
-        if not self._segments:
-            self._create_segment(sequences[-1] + 1 if sequences else 1, 1, 0)
+        if restart and not restart.keeps_obsolete:  # a crash has interrupted `begin_after`
+            self._remove_obsolete()
+        self._next_sequence = max(sequences, default=0) + 1
+        self._is_old_format = 0 < max(versions, default=0) < FORMAT_VERSION
         self._visible = self.durable_index = self.last_index
         self._first = next((segment.first_index for segment in self._segments if segment.offsets), self._first)
         self._tail_first = self.last_index + 1
         self._firsts = [segment.first_index for segment in self._segments]
         if self.last_index >= self._first:
             self._last_entry = self.entry(self.last_index)
+
+    def finish_opening(self) -> None:
+        """Remove the remains of a torn write, and make the log ready for appending. Raises NodeFatal or OSError."""
+        if self._segments:
+            active = self._segments[-1]
+            size = max(preallocated_bytes(active.sequence, self._segment_bytes), active.end + HEADER_BYTES)
+            active.size = clean_tail("Raft log", self._disk, active.file, active.path, active.end, size)
+        else:
+            self._create_segment(self._next_sequence, 1, 0)
         self._batch += 1  # `clean_tail` has made the recovered records durable
+
         if self._restarts_in >= 0 and self.last_index < self._first:
             # The machine crashed after writing the header but before writing the entry that it announces.
             self.add(bytes([EntryKind.NO_OP]), self._first, self._restarts_in)
             self.fsync()
-        if 0 < max(versions, default=0) < FORMAT_VERSION:
+        if self._is_old_format:
             self._roll(0)
+
+    def _last_restart(self, sequences: list[int]) -> RaftHeader | None:
+        """Return the newest header that makes all earlier segments obsolete, if there are earlier ones."""
+        for sequence in reversed(sequences[1:]):
+            path = self._path(sequence)
+            try:
+                with reading(path), closing(self._disk.open(path)) as file:
+                    header = decode_raft_header(path, read_record(file, path, sequence, 0).payload)
+            except CorruptData:
+                continue  # `_load` tells a torn header from a damaged one
+            if header.restarts_in >= 0 and header.sequence == sequence:
+                return header
+        return None
 
     def _load(self, sequence: int, *, first: bool, last: bool) -> int:
         """Read a segment, and return its format version, or 0 if it was incomplete and has been removed."""
         path = self._path(sequence)
-        file = self._disk.open(path)
+        with reading(path):
+            file = self._disk.open(path)
+        durable_end = self._durable.offset if sequence == self._durable.sequence else 0
         records = scan(file, path, sequence, last=last)
         head = next(records, None)
         if head is None:
-            if not last:
+            if not last or durable_end:
                 raise CorruptData(f"{path} at offset 0: no segment header")
             # The machine crashed while the segment was being created, so nothing in it was acknowledged.
             file.close()
             remove_durably(self._disk, path)
             return 0
-        if head.kind != _KIND_HEADER:
+
+        if head.kind != KIND_HEADER:
             raise CorruptData(f"{path} at offset 0: record kind {head.kind} instead of a segment header")
-        header = decode_segment_header("Raft log", path, head.payload, _SegmentHeader, FORMAT_VERSION)
+        header = decode_raft_header(path, head.payload)
         if header.sequence != sequence:
             raise CorruptData(f"{path} at offset 0: the header belongs to segment {header.sequence}")
-        if header.restarts_in >= 0:
-            self._restarts_in = header.restarts_in
-            for older in self._segments:
-                self._remove(older)
-            self._segments, self._firsts, self.memberships, first = [], [], [], True
         if not first and header.first_index > self.last_index + 1:
             raise CorruptData(
                 f"{path}: begins at entry {header.first_index}, but the previous segment ends at entry "
@@ -664,7 +838,9 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             )
         if first:
             self._first, self.last_index = header.first_index, header.first_index - 1
+            self._restarts_in = header.restarts_in
         self._term, self._voted_for = header.term, header.voted_for
+
         segment = _Segment(sequence, path, file, file.size(), header.first_index)
         segment.end = head.end
         self._segments.append(segment)
@@ -673,16 +849,16 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._load_record(segment, record.kind, record.offset, record.index, record.term, record.payload)
             segment.end = record.end
             self._batch = max(self._batch, record.batch)
-        if last:
-            size = max(preallocated_bytes(sequence, self._segment_bytes), segment.end + HEADER_BYTES)
-            segment.size = clean_tail("Raft log", self._disk, file, path, segment.end, size)
+
+        if segment.end < durable_end:
+            raise CorruptData(f"{path} at offset {segment.end}: records up to offset {durable_end} were durable")
         return header.version
 
     def _load_record(self, segment: _Segment, kind: int, offset: int, index: int, term: int, payload: bytes) -> None:
-        if kind == _KIND_TERM:
+        if kind == KIND_TERM:
             self._term, self._voted_for = term, msgspec.msgpack.decode(payload, type=str | None)
             return
-        if kind != _KIND_ENTRY:
+        if kind != KIND_ENTRY:
             raise UnknownFormat(f"{segment.path} at offset {offset}: record of unknown kind {kind}")
         if index <= self.last_index:
             self._truncate(index)

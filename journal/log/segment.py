@@ -12,21 +12,23 @@ zero. These three properties let `scan` classify the first invalid record as one
 - *Torn*: the write was in flight when the machine crashed. At least one whole sector of the record still holds
   the zeros of the preallocation, and no valid record of a later batch follows. The tail is truncated, and no
   acknowledged data is lost.
-- *Corrupt*: bytes changed after they were durable. `CorruptData` gives the file, offset and reason, and the node
-  stops. A damaged tail is never mistaken for a torn one, unless the damage zeroes whole sectors of the very last
-  batch, or the damaged record's own payload fills a sector with zeros. The file alone cannot reveal these cases.
+- *Corrupt*: bytes changed after they were durable. `CorruptData` gives the file, offset and reason, and
+  `sound_records` finds the records around the damage. A damaged tail is never mistaken for a torn one, unless the
+  damage zeroes whole sectors of the very last batch, or the damaged record's own payload fills a sector with zeros.
+  The file alone cannot reveal these cases, but the checkpoint does (`journal.log.checkpoint`).
 """
 
 from __future__ import annotations
 
+import re
 import struct
 import zlib
-from collections.abc import Callable, Iterator
-from typing import BinaryIO, TypeVar
+from collections.abc import Iterator
+from typing import BinaryIO, Protocol, TypeVar
 
 import msgspec
 
-from journal.disk_files import DISK_FULL, fatal_io
+from journal.disk_files import DISK_FULL, UNREADABLE, fatal_io, reading
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData
 from journal.event import UnknownFormat
@@ -46,9 +48,48 @@ READ_BYTES_DEFAULT = 4 << 20
 _FIRST_READ_BYTES = 64 << 10
 """Size of the first read, which usually reaches the end of the records in a new segment."""
 _ZEROS = bytes(1 << 20)
+_RECORD_START = re.compile(b"(?=%c[^\\x00]\\x00\\x00)" % MARKER)
 _crc32 = zlib.crc32
 
 Header = TypeVar("Header")
+
+
+class Readable(Protocol):
+    """The part of a `DiskFile` that reading needs."""
+
+    def read(self, length: int, offset: int) -> bytes: ...
+
+    def written(self, start: int, end: int) -> list[tuple[int, int]]: ...
+
+    def size(self) -> int: ...
+
+
+class ForgivingReader:
+    """Reads a file, and returns bytes that fail every check in place of the sectors that the disk cannot read."""
+
+    def __init__(self, file: Readable) -> None:
+        self._file = file
+        self.written, self.size = file.written, file.size
+
+    def read(self, length: int, offset: int) -> bytes:
+        """Read like `DiskFile.read`. Raises OSError only for errors that say nothing about the file."""
+        try:
+            return self._file.read(length, offset)
+        except OSError as error:
+            if error.errno not in UNREADABLE:
+                raise
+
+        end = min(offset + length, self.size())
+        sectors = range(offset - offset % _SECTOR_BYTES, end, _SECTOR_BYTES)
+        return b"".join(map(self._read_sector, sectors))[offset - sectors.start : end - sectors.start]
+
+    def _read_sector(self, offset: int) -> bytes:
+        try:
+            return self._file.read(_SECTOR_BYTES, offset)
+        except OSError as error:
+            if error.errno not in UNREADABLE:
+                raise
+            return b"\xff" * _SECTOR_BYTES
 
 
 class Record:
@@ -89,23 +130,24 @@ def encode_record(seed: int, kind: int, batch: int, index: int, term: int, paylo
     return b"".join((checked, crc.to_bytes(4, "little"), payload, _TRAILER_BYTES))
 
 
-def read_record(file: DiskFile, path: str, seed: int, offset: int, length: int | None = None) -> Record:
+def read_record(file: Readable, path: str, seed: int, offset: int, length: int | None = None) -> Record:
     """Read the record at `offset`.
 
     Args:
         length: The payload length if known, which saves one read.
 
     Raises:
-        CorruptData: The record is incomplete or damaged.
+        CorruptData: The record is incomplete, damaged or unreadable.
     """
-    if length is None:
-        header = file.read(HEADER_BYTES, offset)
-        if len(header) < HEADER_BYTES:
-            raise CorruptData(f"{path} at offset {offset}: the file ends within a record header")
-        length = int.from_bytes(header[4:8], "little")
-        if length > PAYLOAD_BYTES_MAX:
-            raise CorruptData(f"{path} at offset {offset}: invalid record length {length}")
-    data = file.read(length + OVERHEAD_BYTES, offset)
+    with reading(path):
+        if length is None:
+            header = file.read(HEADER_BYTES, offset)
+            if len(header) < HEADER_BYTES:
+                raise CorruptData(f"{path} at offset {offset}: the file ends within a record header")
+            length = int.from_bytes(header[4:8], "little")
+            if offset + length > file.size():
+                raise CorruptData(f"{path} at offset {offset}: invalid record length {length}")
+        data = file.read(length + OVERHEAD_BYTES, offset)
     record, reason = _parse(memoryview(data), 0, seed, offset)
     if record is None:
         raise CorruptData(f"{path} at offset {offset}: {reason}")
@@ -145,13 +187,11 @@ def create_segment(disk: Disk, path: str, size: int, header: bytes, *, spare: st
     return file
 
 
-def segment_sequences(names: list[str], prefix: str, path_of: Callable[[int], str]) -> list[int]:
-    """Return the numbers of a log's segments among sorted file names. Raise CorruptData if one is missing."""
-    sequences = [int(name[len(prefix) : -4]) for name in names if name.startswith(prefix) and name.endswith(".log")]
-    for expected, sequence in enumerate(sequences, sequences[0] if sequences else 0):
-        if sequence != expected:
-            raise CorruptData(f"{path_of(expected)} is missing; {path_of(sequence)} follows")
-    return sequences
+def segment_sequences(names: list[str], prefix: str, suffix: str = ".log") -> list[int]:
+    """Return the numbers of a log's segments among sorted file names. Some may be missing in between."""
+    return [
+        int(name[len(prefix) : -len(suffix)]) for name in names if name.startswith(prefix) and name.endswith(suffix)
+    ]
 
 
 def decode_segment_header(log_name: str, path: str, payload: bytes, model: type[Header], version: int) -> Header:
@@ -171,7 +211,7 @@ def clean_tail(log_name: str, disk: Disk, file: DiskFile, path: str, end: int, s
     previous process may have stopped between a write and its fsync. Raises NodeFatal.
     """
     with fatal_io(f"{log_name}: cannot prepare {path}"):
-        if not is_zero(file, end, file.size()):
+        if not is_zero(ForgivingReader(file), end, file.size()):
             file.truncate(end)
         try:
             file.allocate(size)
@@ -230,7 +270,7 @@ def _parse(data: memoryview, start: int, seed: int, base: int) -> tuple[Record |
 
 
 def scan(
-    file: DiskFile,
+    file: Readable,
     path: str,
     seed: int,
     *,
@@ -253,6 +293,13 @@ def scan(
     Raises:
         CorruptData: A record is damaged in a way that a write interrupted by a crash (a torn write) cannot explain.
     """
+    with reading(path):
+        yield from _scan(file, path, seed, start, last, end, read_bytes)
+
+
+def _scan(
+    file: Readable, path: str, seed: int, start: int, last: bool, end: int | None, read_bytes: int
+) -> Iterator[Record]:
     size = file.size() if end is None else end
     window = memoryview(b"")
     base = offset = start
@@ -279,6 +326,56 @@ def scan(
         offset = record.end
 
 
+def sound_records(file: Readable, path: str, seed: int, start: int = 0) -> Iterator[Record]:
+    """Yield the records of a segment that pass their checks, from the offset `start` on, and skip all damage.
+
+    A gap between one record's `end` and the next one's `offset` shows that records were skipped.
+    """
+    file = ForgivingReader(file)
+    offset: int | None = start
+    while offset is not None:
+        try:
+            for record in scan(file, path, seed, start=offset, last=False, read_bytes=len(_ZEROS)):
+                offset = record.end
+                yield record
+            return
+        except CorruptData:
+            offset = _next_sound_offset(file, seed, offset)
+
+
+def _next_sound_offset(file: Readable, seed: int, damaged_offset: int) -> int | None:
+    """Return the offset of the first sound record after a damaged one, or None."""
+    # The damaged record's length is usually intact. Using it avoids a search through user data, which may imitate a
+    # record.
+    following = announced_end(file, damaged_offset)
+    if following is not None and (_is_sound(file, seed, following) or is_zero(file, following, file.size())):
+        return following
+
+    for begin, end in file.written(damaged_offset + 1, file.size()):
+        for base in range(begin, end, len(_ZEROS)):
+            chunk = file.read(len(_ZEROS) + HEADER_BYTES, base)
+            for candidate in _RECORD_START.finditer(chunk):
+                if _is_sound(file, seed, base + candidate.start()):
+                    return base + candidate.start()
+    return None
+
+
+def announced_end(file: Readable, offset: int) -> int | None:
+    """Return the end of the record at `offset` according to its header, or None if no record ends there."""
+    end = offset + OVERHEAD_BYTES + int.from_bytes(file.read(HEADER_BYTES, offset)[4:8], "little")
+    return end if has_trailer_before(file, end) else None
+
+
+def has_trailer_before(file: Readable, offset: int) -> bool:
+    """Check whether the byte before `offset` is the one with which every record ends."""
+    return file.read(1, offset - 1) == _TRAILER_BYTES
+
+
+def _is_sound(file: Readable, seed: int, offset: int) -> bool:
+    end = announced_end(file, offset)
+    return end is not None and _parse(memoryview(file.read(end - offset, offset)), 0, seed, offset)[0] is not None
+
+
 def read_stream(stream: BinaryIO, path: str, seed: int) -> Iterator[Record]:
     """Read the records of a buffered stream that holds whole records only. Raises CorruptData."""
     offset = 0
@@ -295,7 +392,7 @@ def read_stream(stream: BinaryIO, path: str, seed: int) -> Iterator[Record]:
         offset = record.end
 
 
-def is_zero(file: DiskFile, start: int, end: int) -> bool:
+def is_zero(file: Readable, start: int, end: int) -> bool:
     """Check whether the file contains only zeros from `start` to `end`.
 
     Only ranges that have been written are read, one megabyte (0.1 ms) at a time. Most of a new segment is unwritten,
@@ -313,7 +410,7 @@ def is_zero(file: DiskFile, start: int, end: int) -> bool:
 
 
 def _raise_if_corrupt(
-    file: DiskFile, path: str, seed: int, offset: int, size: int, batch: int, reason: str, last: bool
+    file: Readable, path: str, seed: int, offset: int, size: int, batch: int, reason: str, last: bool
 ) -> None:
     """Return if the bytes at `offset` are a clean end or a torn record; raise CorruptData otherwise."""
     if is_zero(file, offset, size):

@@ -5,16 +5,12 @@ It has one entry per 64 KiB. A reader scans record by record from the nearest en
 
 from __future__ import annotations
 
-import zlib
 from array import array
 from bisect import bisect_left, bisect_right
 from typing import NamedTuple
 
-import msgspec
-
-from journal.disk_files import encode_checked
-
 STEP_BYTES = 64 << 10
+COLUMNS_COUNT = 4
 
 
 class ScanStart(NamedTuple):
@@ -44,7 +40,7 @@ class SparseIndex:
     def cut(self, end: int) -> None:
         """Remove the entries at or after the offset `end`."""
         while self.offsets and self.offsets[-1] >= end:
-            for column in (self.positions, self.stamps, self.offsets, self.lsns):
+            for column in self._columns:
                 column.pop()
 
     def after(self, start: ScanStart, position: int, commit_ts: int) -> SparseIndex:
@@ -54,6 +50,17 @@ class SparseIndex:
         for place in range(bisect_right(self.offsets, start.offset), len(self.offsets)):
             index.note(self.positions[place], self.stamps[place], self.offsets[place], self.lsns[place])
         return index
+
+    def extend(self, later: SparseIndex, lsn_offset: int) -> None:
+        """Add the entries of an index of later records, whose LSNs are relative to `lsn_offset`."""
+        for position, stamp, offset, lsn in zip(later.positions, later.stamps, later.offsets, later.lsns, strict=True):
+            if not self.offsets or offset > self.offsets[-1]:
+                for column, value in zip(self._columns, (position, stamp, offset, lsn + lsn_offset), strict=True):
+                    column.append(value)
+
+    @property
+    def _columns(self) -> tuple[array[int], ...]:
+        return self.positions, self.stamps, self.offsets, self.lsns
 
     def note(self, position: int, commit_ts: int, offset: int, lsn: int) -> None:
         """Index the record at `offset` if it is the first, or at least 64 KiB past the last indexed one."""
@@ -85,21 +92,14 @@ class SparseIndex:
         at = max(0, at)
         return ScanStart(self.offsets[at], self.lsns[at]) if self.offsets else None
 
-    def encode(self) -> bytes:
-        """Encode the index for its file, as a CRC-32 followed by msgpack."""
-        columns = (self.positions, self.stamps, self.offsets, self.lsns)
-        return encode_checked([column.tobytes() for column in columns])
+    def encode(self) -> list[bytes]:
+        """Return the columns for the index file."""
+        return [column.tobytes() for column in self._columns]
 
     @classmethod
-    def decode(cls, data: bytes) -> SparseIndex | None:
-        """Decode an index file. Return None if it is damaged or was written by a build without LSNs."""
-        if not data or zlib.crc32(data[4:]) != int.from_bytes(data[:4], "little"):
-            return None  # a file can be empty if only its directory entry survived a power loss
+    def decode(cls, contents: list[bytes]) -> SparseIndex:
+        """Decode the result of `encode`."""
         index = cls()
-        columns = (index.positions, index.stamps, index.offsets, index.lsns)
-        contents = msgspec.msgpack.decode(data[4:], type=list[bytes])
-        if len(contents) != len(columns):
-            return None
-        for column, content in zip(columns, contents, strict=True):
+        for column, content in zip(index._columns, contents, strict=True):
             column.frombytes(content)
         return index

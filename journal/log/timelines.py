@@ -17,12 +17,14 @@ of the journal's size divided by 2^56. The list is fixed by the restore: a new m
 from __future__ import annotations
 
 import hashlib
+import io
 
 import msgspec
 
+from journal.disk_files import read_file, reading
 from journal.environment import Disk
-from journal.errors import BorealError
-from journal.log.segment import create_segment, encode_record, read_record
+from journal.errors import BorealError, CorruptData
+from journal.log.segment import create_segment, encode_record, read_stream
 
 FILE_NAME = "timelines"
 _GAP_BYTES_MIN = 1 << 50
@@ -101,11 +103,16 @@ def load_timelines(disk: Disk, directory: str) -> Timelines:
     if FILE_NAME not in disk.names(directory):
         return Timelines()
     path = f"{directory}/{FILE_NAME}"
-    file = disk.open(path)
-    try:
-        return msgspec.msgpack.decode(read_record(file, path, 0, 0).payload, type=Timelines)
-    finally:
-        file.close()
+    with reading(path):
+        return decode_timelines(path, read_file(disk, path))
+
+
+def decode_timelines(path: str, content: bytes) -> Timelines:
+    """Decode the content of a timelines file. Raises CorruptData."""
+    record = next(read_stream(io.BytesIO(content), path, 0), None)
+    if record is None:
+        raise CorruptData(f"{path} is empty")
+    return msgspec.msgpack.decode(record.payload, type=Timelines)
 
 
 def save_timelines(disk: Disk, directory: str, timelines: Timelines) -> None:

@@ -18,6 +18,7 @@ Hot path: `TransactionIds.next` runs once per writing transaction, with one writ
 
 from __future__ import annotations
 
+import logging
 import struct
 import zlib
 from collections.abc import Callable, Iterable
@@ -25,8 +26,11 @@ from typing import Protocol
 
 from journal.disk_files import fatal_io
 from journal.environment import Disk, DiskFile
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import NodeFatal
 from journal.event import FIRST_ORDERED_ID
+from journal.log.segment import ForgivingReader
+
+logger = logging.getLogger(__name__)
 
 NODE_BITS = 10
 """Bits of a transaction id that hold the node number. The other bits are microseconds and last until the year 2112."""
@@ -182,7 +186,6 @@ class IdMark:
         us: Ids up to this timestamp (µs) may have been used.
 
     Raises:
-        CorruptData: The file is damaged.
         NodeFatal: The file cannot be created.
     """
 
@@ -191,7 +194,7 @@ class IdMark:
         with fatal_io(f"cannot create {self._path}"):
             is_new = _NAME not in disk.names(directory)
             self._file: DiskFile = disk.open(self._path, create=True)
-            content = self._file.read(_SLOTS * _SLOT_BYTES, 0)
+            content = ForgivingReader(self._file).read(_SLOTS * _SLOT_BYTES, 0)
             if is_new or not content.strip(b"\0"):
                 # No id has been allocated under this file yet, because no `write` has completed.
                 self._file.write(bytes(_SLOTS * _SLOT_BYTES), 0)
@@ -200,7 +203,8 @@ class IdMark:
         slots = [content[place * _SLOT_BYTES :][: _SLOT.size] for place in range(_SLOTS)]
         marks = [_read(slot) for slot in slots]
         if not any(marks) and content.strip(b"\0"):
-            raise CorruptData(f"{self._path} at offset 0: checksum mismatch")
+            # Ids follow the clock, so the mark matters only if the clock has gone back too.
+            logger.warning("%s is damaged; transaction ids continue after the last commit timestamp", self._path)
         self.us = max(marks)
         self._next = 1 - marks.index(self.us) if self.us else 0
 

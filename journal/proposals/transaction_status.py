@@ -35,6 +35,7 @@ from typing import Protocol
 from journal.adjudication.state_machine import StateMachine
 from journal.callbacks import result_of
 from journal.clock import HybridClock
+from journal.errors import DamagedHistory
 from journal.event import Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.proposals.queue import ProposalQueue
@@ -152,6 +153,9 @@ class _Search:
         if self._after >= through:
             return False
         events = self._journal.events
-        is_found = await events.committed_ids.contain(self._txid, self._after, through)
+        try:
+            is_found = await events.committed_ids.contain(self._txid, self._after, through)
+        except DamagedHistory:  # the transaction may be in the damaged record
+            is_found = self.is_complete = False
         self.is_complete &= events.retained_after <= self._after  # events may have been removed meanwhile
         return is_found

@@ -31,12 +31,12 @@ import msgspec
 from msgspec.structs import replace
 
 from journal.configuration import FOUNDER, Added
-from journal.disk_files import decode_checked, encode_checked, fatal_io, read_file, write_file
+from journal.disk_files import encode_checked, fatal_io, read_checked, write_file
 from journal.environment import Disk
 
 logger = logging.getLogger(__name__)
 
-_NAME = "identity"
+FILE_NAME = "identity"
 STARTS_MAX = 64
 
 
@@ -51,8 +51,8 @@ def replaced_directory_message(name: str) -> str:
 
 def remove_identities(disk: Disk, directory: str) -> None:
     """Durably remove a directory's identity, after which its former peers reject it. Raises OSError."""
-    if _NAME in disk.names(directory):
-        disk.remove(f"{directory}/{_NAME}")
+    if FILE_NAME in disk.names(directory):
+        disk.remove(f"{directory}/{FILE_NAME}")
         disk.fsync_directory(directory)
 
 
@@ -85,9 +85,9 @@ class Identities:
 
     def __init__(self, disk: Disk, directory: str, fresh: int) -> None:
         self._disk = disk
-        self._path = path = f"{directory}/{_NAME}"
-        if _NAME in disk.names(directory):
-            self._known = decode_checked(path, read_file(disk, path), _Known)
+        self._path = path = f"{directory}/{FILE_NAME}"
+        if FILE_NAME in disk.names(directory):
+            self._known = read_checked(disk, path, _Known)
         else:
             with fatal_io(f"cannot write {path}"):
                 self._save(_Known(fresh, {}))
@@ -167,6 +167,10 @@ class Identities:
             return False
         self._save(replace(self._known, starts=sorted([*self.starts, seen[1]])[-STARTS_MAX:], has_gone_back=True))
         return True
+
+    def begin_going_back(self) -> None:
+        """Treat this directory as an old copy, because damage may have taken entries or a vote from it."""
+        self._known = replace(self._known, has_gone_back=True)
 
     def end_going_back(self) -> None:
         """Record that this directory has nothing more to catch up on."""

@@ -153,6 +153,7 @@ class History(msgspec.Struct, array_like=True, tag=10):
         starts: The latest starts of its data directory, oldest first (`journal.raft.identity`).
         seen: (directory identity, latest start) that it remembers of the receiver, or (0, 0).
         commit_ts: The commit timestamp (µs) of the event at `end`, or 0.
+        lost: The last entry that its Raft log had before it was damaged, or (0, 0).
     """
 
     end: ChainEnd
@@ -163,6 +164,7 @@ class History(msgspec.Struct, array_like=True, tag=10):
     starts: list[int]
     seen: tuple[int, int]
     commit_ts: int = 0
+    lost: EntryId = (0, 0)
 
 
 SideMessage = (

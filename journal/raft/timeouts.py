@@ -11,8 +11,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from journal.disk_files import decode_checked, encode_checked, fatal_io, read_file, write_file
+from journal.disk_files import encode_checked, fatal_io, read_checked, write_file
 from journal.environment import Disk
+from journal.errors import CorruptData
 from journal.settings import ReplicaSettings
 
 logger = logging.getLogger(__name__)
@@ -32,7 +33,7 @@ class TimeoutExtension:
         promised_seconds: The extension that it reports, which is never longer.
 
     Raises:
-        NodeFatal, CorruptData: The stored extension cannot be read.
+        NodeFatal: The stored extension cannot be read, although it is not damaged.
     """
 
     def __init__(self, disk: Disk, settings: ReplicaSettings, monotonic: Callable[[], float]) -> None:
@@ -41,10 +42,15 @@ class TimeoutExtension:
         self._monotonic = monotonic
         self._path = path = f"{settings.directory}/{FILE_NAME}"
         self._next_at = 0.0
+        self.seconds = self.promised_seconds = 0.0
         with fatal_io(f"cannot read {path}"):
-            is_stored = FILE_NAME in disk.names(settings.directory)
-            self.seconds = decode_checked(path, read_file(disk, path), float) if is_stored else 0.0
-        self.promised_seconds = self.seconds
+            try:
+                if FILE_NAME in disk.names(settings.directory):
+                    self.seconds = self.promised_seconds = read_checked(disk, path, float)
+            except CorruptData as error:
+                # The longest extension keeps any earlier promise. `follow` then writes the file again.
+                logger.warning("%s; using the longest election timeout for now", error)
+                self.seconds = EXTENSION_SECONDS_MAX
 
     def follow(self, round_trip_seconds: float) -> bool:
         """Adapt to the measured round trip, and return whether an attribute has changed."""

@@ -25,6 +25,7 @@ import msgspec
 from journal.adjudication.conflict_keys import STRENGTH
 from journal.adjudication.staging import StagedTransaction
 from journal.channel import Body, Channel, Endpoint, Kind, Reply, encode
+from journal.errors import DamagedHistory
 from journal.event import (
     FIRST_TABLE,
     JOURNAL_ONLY,
@@ -60,6 +61,7 @@ READS_MAX = 64
 _LACKING_MAX = 8
 """A follower that lacks at most this many fragments at the commit receives them with it."""
 
+_REPAIR_SECONDS = 1.0
 _RETRY_SECONDS = 0.005
 
 
@@ -279,8 +281,12 @@ class FeedServer:
                 self._events.write_some()
                 schedule()
             else:
-                reader.reads_count -= 1
-                read()
+                try:
+                    read()
+                except DamagedHistory:  # the repair asks all other members, so none of them would serve better
+                    self._lifetime.later(_REPAIR_SECONDS, schedule)
+                else:
+                    reader.reads_count -= 1
 
         schedule = partial(self._lifetime.in_background, step)
         schedule()

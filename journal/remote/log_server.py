@@ -10,6 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from journal.channel import Channel, Endpoint, Reply
+from journal.errors import DamagedHistory
 from journal.log.event_log import EventLog, EventPlace
 from journal.log.lookup import RECORDS_BYTES, read_batch
 from journal.remote.messages import FIND, RECORDS, Answer, Extent, Find, Records, SentRecord
@@ -49,9 +50,12 @@ class LogServer:
         # Any read would write a queued large event out in one step, and commits would wait for that.
         if replica.frontier.position >= request.through and not log.large_behind:
             log.write_behind()
-            found = _find(log, request) if isinstance(request, Find) else _records(log, request)
             extent = Extent(log.first_position, log.first_lsn, log.retained_after, log.written_lsn, log.timelines)
-            answer = Answer(extent, found)
+            try:
+                answer = Answer(extent, _find(log, request) if isinstance(request, Find) else _records(log, request))
+            except DamagedHistory as error:
+                nothing: EventPlace | list[SentRecord] = EventPlace(0, 0, 0) if isinstance(request, Find) else []
+                answer = Answer(extent, nothing, f"{replica.name}: {error}") if request.reads_damage else None
         elif lifetime.loop.time() < deadline:
             replica.applier.mark_active()
             again = partial(self._answer, request, reply, deadline)

@@ -191,6 +191,8 @@ class Find(msgspec.Struct, array_like=True, frozen=True):
     through: int
     key: LookupKey
     value: int
+    reads_damage: bool = False
+    """Whether the sender knows `Answer.damage`. Release 0.2.0 would take such an answer for the end of the log."""
 
 
 class Records(msgspec.Struct, array_like=True, frozen=True):
@@ -203,6 +205,7 @@ class Records(msgspec.Struct, array_like=True, frozen=True):
     position: int
     after_lsn: int
     size: int
+    reads_damage: bool = False
 
 
 class Extent(msgspec.Struct, array_like=True, frozen=True):
@@ -216,10 +219,11 @@ class Extent(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Answer(msgspec.Struct, Generic[Found], array_like=True, frozen=True):
-    """The reply to `Find` and `Records`."""
+    """The reply to `Find` and `Records`. If `damage` describes a damaged record, `found` has no meaning."""
 
     extent: Extent
     found: Found
+    damage: str = ""
 
 
 # Answered by `journal.remote.port`.

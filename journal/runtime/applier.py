@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
+from journal.errors import DamagedHistory
 from journal.event import Block, EntryKind, Fragment, Outcome, Verdict, decode_entry
 from journal.proposals.pending import Callback, Ordered
 from journal.reads.in_flight import InFlight
@@ -54,7 +55,8 @@ class Applier:
         index, term: Raft index and term of the last applied entry.
         in_flight: The entries after `index` that strong reads wait for by key. They all have the term `term`.
         used_at: Event loop time at which a client last waited for this member.
-        is_suspended: True during catch-up, when events come from a feed and no entries are applied.
+        is_suspended: True while no entries are applied: during catch-up, and while needed events are being repaired.
+        on_damaged_history: Called when a verdict depends on damaged events. It must suspend this applier.
         on_answered: Called right after local proposers may have received verdicts, before any other work.
         on_membership: Called with the index of each applied configuration entry.
         on_progress: Called when more entries have been applied, unless this node is the only member.
@@ -88,6 +90,7 @@ class Applier:
         self.on_answered: Callable[[], None] = lambda: None
         self.on_membership: Callable[[int], None] = lambda index: None
         self.on_progress: Callable[[], None] = lambda: None
+        self.on_damaged_history: Callable[[DamagedHistory], None] = core.lifetime.fail
         self.start_compaction: Callable[[], None] = lambda: None
         self.start_fsync: Callable[[], None] = lambda: None
 
@@ -126,7 +129,7 @@ class Applier:
         """Apply the entries that are committed and locally durable, a bounded number per event loop iteration."""
         ready = self._lifetime.ready
         if self.is_suspended:
-            if not ready.done():
+            if not ready.done() and not self._membership.is_alone:
                 ready.set_result(None)
             return
         limit = min(self._consensus.committed_index, self._log.durable_index)
@@ -146,6 +149,9 @@ class Applier:
             except Postponed:
                 limit = self.index
                 break
+            except DamagedHistory as error:  # no verdict has been given, so the entry can be applied again
+                self.on_damaged_history(error)
+                return
             if self._large is not None:
                 break
             self.index = index

@@ -1,4 +1,4 @@
-"""Log maintenance: periodically fsyncs the event log and compacts the Raft log.
+"""Log maintenance: periodically fsyncs the event log, writes a checkpoint, and compacts the Raft log.
 
 When the Raft log has grown too large, the event log is fsynced, a snapshot is written, and whole Raft segments below
 the applied index are deleted. Segments that a staged transaction or a moderately lagging peer still needs are kept.
@@ -15,11 +15,13 @@ from collections.abc import Awaitable, Callable
 
 from journal.configuration import Configuration
 from journal.errors import NodeFatal
+from journal.log.checkpoint import Checkpoint
 from journal.log.event_segments import EventCut, RetentionPoint
-from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
+from journal.log.snapshot import Snapshot, save_snapshot
 from journal.pacing import OTHERS_SHARE
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
+from journal.runtime.recovery import save_checkpoint
 from journal.settings import WINDOWS_KEPT
 
 _OVERSIZE_FACTOR = 4
@@ -56,20 +58,23 @@ class LogCompactor:
         self._synced_at = self._loop.time()
         self._in_thread = core.log.file.fileno() >= 0
         self._busy = False
-        self._lock = asyncio.Lock()
+        self._checkpoint_index = 0
+        self.lock = asyncio.Lock()
+        """Held while the files of either log are removed or replaced."""
 
     @property
     def due(self) -> bool:
         """Return whether it is time to compact the Raft log or fsync the event log.
 
-        That is when the Raft log exceeds `compact_bytes`, or the event log has changed and its last fsync is older than
-        `event_log_sync_seconds`. While a large event is being written, only a far larger Raft log counts.
+        That is when the Raft log exceeds `compact_bytes`, or more entries have been applied and the last fsync is older
+        than `event_log_sync_seconds`. While a large event is being written, only a far larger Raft log counts.
         """
         if self._events.large_behind and self._log.bytes_kept < _OVERSIZE_FACTOR * self._settings.compact_bytes:
             return False  # a large event that is being written incrementally would have to be written in one go
         if self._log.bytes_kept > self._settings.compact_bytes:
             return True
-        return self._events.dirty and self._loop.time() - self._synced_at > self._settings.event_log_sync_seconds
+        has_changed = self._events.dirty or self._applier.index != self._checkpoint_index
+        return has_changed and self._loop.time() - self._synced_at > self._settings.event_log_sync_seconds
 
     def begin(self) -> None:
         """Start a background task that fsyncs the event log and compacts the Raft log, unless one is running."""
@@ -88,7 +93,7 @@ class LogCompactor:
 
     async def _synchronize(self) -> None:
         try:
-            async with self._lock:
+            async with self.lock:
                 await self._loop.run_in_executor(None, self._events.fsync)
         except NodeFatal as error:
             self._lifetime.fail(error)
@@ -97,7 +102,7 @@ class LogCompactor:
 
     async def _run(self) -> None:
         try:
-            async with self._lock:
+            async with self.lock:
                 await self._fsync_and_compact()
             self._on_log_changed()
         except (asyncio.CancelledError, GeneratorExit):
@@ -107,7 +112,7 @@ class LogCompactor:
 
     async def compact_now(self) -> None:
         """Delete all Raft segments that this member does not need, even if a lagging peer does. Raises NodeFatal."""
-        async with self._lock:
+        async with self.lock:
             await self._fsync_and_compact(is_forced=True)
         self._on_log_changed()
 
@@ -121,15 +126,23 @@ class LogCompactor:
             self._events.write_behind()
             staged_from = self._staged_from()
             state = self.snapshot()
-            applier = self._applier
-            may_compact = not applier.is_publishing_large and not applier.is_suspended
-            compact = (is_forced or self._log.bytes_kept > self._settings.compact_bytes) and may_compact
-            await self._make_durable_in_thread(state if compact else None)
-            self._synced_at = self._loop.time()
+            compact = (is_forced or self._log.bytes_kept > self._settings.compact_bytes) and self._is_between_entries
+            await self._make_durable_in_thread(state if compact else None, self.checkpoint())
+            self._synced_at, self._checkpoint_index = self._loop.time(), state.raft_index
             if compact and self._lifetime.running:
                 self._log.compact(self._compaction_index(state.raft_index, staged_from, for_peers=not is_forced))
         finally:
             self._busy = False
+
+    @property
+    def _is_between_entries(self) -> bool:
+        """Check whether the event log, with its queue, has exactly the events of the applied entries."""
+        return not self._applier.is_publishing_large and not self._applier.is_suspended
+
+    def checkpoint(self) -> Checkpoint | None:
+        """Return what the next fsync of the event log makes durable, or None. No events may be queued."""
+        point = self._log.point_after(self._applier.index) if self._is_between_entries else None
+        return Checkpoint(self.snapshot(), point) if point is not None else None
 
     @property
     def removable_through(self) -> int:
@@ -153,19 +166,19 @@ class LogCompactor:
         """
         self._require_removable(beginning)
         await self._prepare_removal(beginning.commit_ts)
-        async with self._lock:
+        async with self.lock:
             self._events.write_behind()
-            await self._make_durable_in_thread(None)
+            await self._make_durable_in_thread(None, self.checkpoint())
             self._events.remove_before(beginning)
 
     async def cut_events(self, cut: EventCut) -> None:
         """Like `remove_events`, for a point within a segment. Also raises OSError if that cannot be copied."""
         self._require_removable(cut.point)
         await self._prepare_removal(cut.point.commit_ts)
-        async with self._lock:
+        async with self.lock:
             self._events.write_behind()  # the floor that allows the cut must be durable
             copy = self._events.begin_cut(cut)
-            await self._make_durable_in_thread(None)
+            await self._make_durable_in_thread(None, self.checkpoint())
             if self._in_thread:
                 await self._loop.run_in_executor(None, copy)
             else:
@@ -182,34 +195,25 @@ class LogCompactor:
     def snapshot(self) -> Snapshot:
         """Return a Raft snapshot of the currently applied state."""
         index = self._applier.index
-        return self._snapshot_at(index, self._membership.at(index))
-
-    def _snapshot_at(self, index: int, configuration: Configuration) -> Snapshot:
-        return Snapshot(
-            FORMAT_VERSION,
-            index,
-            self._events.position,
-            self._events.commit_ts,
-            self._events.hash,
-            [member.name for member in configuration.members],
-            configuration,
-        )
+        return self._events.snapshot(index, self._membership.at(index), self._machine.staging.oldest_index() or 0)
 
     async def make_durable(self, index: int, configuration: Configuration) -> None:
         """Fsync the event log, then write a snapshot recording that it covers all Raft entries up to `index`."""
-        await self._make_durable_in_thread(self._snapshot_at(index, configuration))
+        await self._make_durable_in_thread(self._events.snapshot(index, configuration))
 
-    async def _make_durable_in_thread(self, state: Snapshot | None) -> None:
+    async def _make_durable_in_thread(self, state: Snapshot | None, checkpoint: Checkpoint | None = None) -> None:
         if self._in_thread:
-            await self._loop.run_in_executor(None, self._make_durable, state)
+            await self._loop.run_in_executor(None, self._make_durable, state, checkpoint)
         else:
-            self._make_durable(state)
+            self._make_durable(state, checkpoint)
 
-    def _make_durable(self, state: Snapshot | None) -> None:
+    def _make_durable(self, state: Snapshot | None, checkpoint: Checkpoint | None) -> None:
         self._events.fsync()
         self._log.prepare()
         if state is not None:
             save_snapshot(self._disk, self._settings.directory, state)
+        if checkpoint is not None:
+            save_checkpoint(self._disk, self._settings.directory, checkpoint)
 
     def _staged_from(self) -> int | None:
         """Return the first Raft index that is kept for large transactions, or None if none is undecided.

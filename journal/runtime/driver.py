@@ -31,6 +31,7 @@ from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members
 from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
+from journal.runtime.repair import Repair
 from journal.settings import ReplicaSettings
 
 _AVERAGED_COUNT = 8
@@ -82,6 +83,7 @@ class Driver:
         members: Members,
         proposer: Proposer,
         keeper: LogCompactor,
+        repair: Repair,
     ) -> None:
         """Attach the components to drive. The first call of `on_timer` starts the loop."""
         self._log = core.log
@@ -98,6 +100,7 @@ class Driver:
         self._members = members
         self._proposer = proposer
         self._keeper = keeper
+        self._repair = repair
 
     def stop(self) -> None:
         """Cancel the periodic timer. A replica that is not running also ignores `wake`."""
@@ -154,6 +157,7 @@ class Driver:
             self._transfer.on_timer(self._reads.leases.quieter)
         if self._keeper.due:
             self._keeper.begin()
+        self._repair.on_timer()
         rarely = is_alone and self._lifetime.ready.done()
         self._timer = self._loop.call_later(_ALONE_SECONDS if rarely else self._members.tick_seconds, self.on_timer)
 

@@ -2,7 +2,7 @@
 
 Raft assumes that a member never forgets an entry or a vote. An old image forgets both, so that a term can have two
 leaders, and an index two committed entries. Members therefore send each other their `History` in every hello, before
-any Raft message, and again every `COMPARE_SECONDS`. Three rules follow (PROOFS.md, "Old disk images"):
+any Raft message, and again every `COMPARE_SECONDS`. These rules follow (PROOFS.md, "Old disk images"):
 
 1. No member votes for a candidate that lacks an entry which a peer has applied.
 2. A member has *gone back* if a peer remembers a start of it that its directory does not know. It does not vote until
@@ -10,14 +10,17 @@ any Raft message, and again every `COMPARE_SECONDS`. Three rules follow (PROOFS.
 3. Members *differ* if neither history continues the other. They exchange no messages, and one that can no longer be
    part of a majority stops. Its files stay as they are. Where the hashes are no longer retained, commit timestamps
    are compared (`journal.log.pauses`).
+4. A member whose Raft log has lost entries through damage votes as if it still had them, until it has caught up. If it
+   cannot tell what it has lost, it has gone back (PROOFS.md, "Damaged logs").
 """
 
 from __future__ import annotations
 
 import logging
 import zlib
+from contextlib import suppress
 
-from journal.errors import CorruptData, HistoryDiffers, NodeFatal
+from journal.errors import DamagedHistory, HistoryDiffers, NodeFatal
 from journal.event import Verdict
 from journal.log.pauses import Pauses
 from journal.raft.identity import Identities
@@ -53,6 +56,8 @@ class Histories:
         self._differences: dict[str, str] = {}
         self._exposed_by = ""
         self._has_begun = False
+        if core.log.loss is not None and not core.log.loss.is_exact:
+            identities.begin_going_back()
 
     @property
     def applied(self) -> EntryId:
@@ -71,7 +76,8 @@ class Histories:
             self._lifetime.soon(self._ask_if_caught_up)
         checksum, seen = self._checksum(log.last_index), identities.last_start_of(peer)
         events, last = self._events, self._consensus.last()
-        return History(events.end, self.applied, last, checksum, term, identities.starts, seen, events.commit_ts)
+        lost = log.loss.last if log.loss is not None else _NO_ENTRY
+        return History(events.end, self.applied, last, checksum, term, identities.starts, seen, events.commit_ts, lost)
 
     def _checksum(self, index: int) -> int | None:
         """Return the CRC of a retained entry, or None for the first, which may stand for a different one."""
@@ -123,8 +129,9 @@ class Histories:
     def _find_difference(self, theirs: History) -> str:
         """Check what this member can check. If the peer is ahead, it checks the rest."""
         log = self._log
-        if self._events.contains(theirs.end) is False:
-            return f"their hashes differ at position {theirs.end.position}"
+        with suppress(DamagedHistory):  # the members compare again every few seconds, and so after the repair
+            if self._events.contains(theirs.end) is False:
+                return f"their hashes differ at position {theirs.end.position}"
         if theirs.end.position < self._events.first_position - 1:
             if self._identities.has_forgotten(theirs.seen) or self._pauses.excludes(theirs.commit_ts):
                 return _TOO_OLD
@@ -145,7 +152,7 @@ class Histories:
         shared_ts = min((reached.get(peer.name, 0) for peer in self._transport.peers), default=through_ts)
         try:
             await self._pauses.remember(shared_ts, through_ts)
-        except (OSError, CorruptData) as error:  # the removal may be what ends either condition
+        except (OSError, DamagedHistory) as error:  # the removal may be what ends either condition
             logger.warning("could not record the commit times of the events that are being removed: %s", error)
 
     def on_difference(self, name: str, difference: str) -> None:
@@ -173,14 +180,19 @@ class Histories:
 
     def may_elect(self, term: int, last: EntryId) -> bool:
         """Check whether this member may vote in `term` for a candidate, possibly itself, whose log ends with `last`."""
-        if self._ahead_of(last):
+        if self._ahead_of(last) or self._lacks_lost_entries(last):
             return False
         if not self._identities.has_gone_back:
             return True
         # Whatever this member has acknowledged or voted for, another voter knows of it.
         others = self._consensus.voters - self._differences.keys() - {self._name}
         reported = [self._reported.get(name) if self._transport.identity_of(name) else None for name in others]
-        return all(each is not None and each.last <= last and each.term < term for each in reported)
+        return all(each is not None and max(each.last, each.lost) <= last and each.term < term for each in reported)
+
+    def _lacks_lost_entries(self, last: EntryId) -> bool:
+        """Check whether a log that ends with `last` is behind what this member had before its log was damaged."""
+        loss = self._log.loss
+        return loss is not None and (last < loss.last or last[1] < loss.applied_index)
 
     def _ahead_of(self, last: EntryId) -> list[str]:
         """Return the members that have applied an entry which a log that ends with `last` cannot have."""
@@ -189,14 +201,21 @@ class Histories:
     @property
     def waiting_for(self) -> str:
         """Return what keeps this member from being elected, or ""."""
+        if self._lacks_lost_entries(self._consensus.last()):
+            return "a member that has the entries which its damaged Raft log has lost"
         if self._identities.has_gone_back:
-            return "a leader or all other members, because its data directory is an old copy"
+            cause = "its data directory is an old copy" if self._log.loss is None else "its Raft log was damaged"
+            return f"a leader or all other members, because {cause}"
         names = self._ahead_of(self._consensus.last())
         return f"the transactions that {names[0]} has applied" if names else ""
 
     def _ask_if_caught_up(self) -> None:
         def answered(refusal: Verdict | None) -> None:
-            self._lifetime.soon(self._identities.end_going_back if refusal is None else self._ask_if_caught_up)
+            self._lifetime.soon(self._on_caught_up if refusal is None else self._ask_if_caught_up)
 
-        if self._identities.has_gone_back:
+        if self._identities.has_gone_back or self._log.loss is not None:
             self._reads.barrier(answered, for_client=False)
+
+    def _on_caught_up(self) -> None:
+        self._log.end_loss()
+        self._identities.end_going_back()

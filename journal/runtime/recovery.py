@@ -4,22 +4,57 @@ The event log records the last Raft entry that was applied. The snapshot file, w
 compacted, gives a guaranteed lower bound for it. Later entries are adjudicated again with the same result, because
 adjudication is a deterministic function of the log and the adjudicator reloads the state that it needs from the event
 log.
+
+**Damage** is handled in this order. The checkpoint (`journal.log.checkpoint`) says what was durable.
+
+1. A small file is restored from its copy in the checkpoint.
+2. If the event log ends early, it continues after the checkpoint, and `journal.runtime.repair` fills the gap later.
+3. A damaged Raft log is replaced with its sound entries after the checkpoint (`journal.log.raft_salvage`). If one of
+   them is lost, a member records that loss, and gets the entry from its peers. A single node has no other copy. It
+   refuses to start, before anything has been removed.
 """
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import cached_property, partial
+
+from msgspec.structs import replace
 
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.state_machine import StateMachine
+from journal.configuration import decode_configuration
+from journal.disk_files import decode_checked, fatal_io, read_file, reading, write_file
 from journal.environment import Disk
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Block, EntryKind, Fragment, decode_entry
-from journal.feeds.catch_up import CatchUpMarker, read_mark
+from journal.feeds.catch_up import CatchUpMarker, read_mark, write_mark
+from journal.log import snapshot as snapshot_file
+from journal.log import timelines
+from journal.log.checkpoint import Checkpoint, load_checkpoint, write_checkpoint
 from journal.log.event_log import EventLog
-from journal.log.raft_log import RaftLog
-from journal.log.snapshot import Snapshot, load_snapshot
+from journal.log.raft_log import Loss, RaftLog
+from journal.log.raft_salvage import Entries, SoundEntries
+from journal.log.snapshot import Snapshot, decode_snapshot, load_snapshot, save_snapshot
+from journal.raft import identity
 from journal.settings import ReplicaSettings
+
+logger = logging.getLogger(__name__)
+
+
+def _check_identity(path: str, content: bytes) -> int:
+    decode_checked(path, content, list[object])
+    return 0  # the peers recognize an outdated identity
+
+
+_COPIED_FILES: dict[str, Callable[[str, bytes], int]] = {
+    snapshot_file.FILE_NAME: lambda path, content: decode_snapshot(path, content).raft_index,
+    identity.FILE_NAME: _check_identity,
+    f"events/{timelines.FILE_NAME}": lambda path, content: timelines.decode_timelines(path, content).number,
+}
+"""The small files that a checkpoint copies. Each function checks a content, and returns its version."""
 
 
 @dataclass
@@ -42,48 +77,262 @@ class Recovered:
     is_empty: bool
 
 
-def recover(disk: Disk, settings: ReplicaSettings) -> Recovered:
+def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, is_survivor: bool = False) -> Recovered:
     """Open the snapshot and both logs in the replica's directory, and check that they are consistent.
 
+    Args:
+        has_peers: Whether the settings name other members. The journal's own configuration takes precedence.
+        is_survivor: Whether all other members are lost, so that none can supply a damaged entry.
+
     Raises:
-        CorruptData: The files are damaged or inconsistent with each other.
+        CorruptData: The files are damaged or inconsistent with each other, and no peer can supply what is missing.
     """
     directory = settings.directory
     disk.make_directory(directory)
+    checkpoint = load_checkpoint(disk, directory)
+    restore_small_files(disk, directory, checkpoint)
     snapshot = load_snapshot(disk, directory)
+    if checkpoint.snapshot.raft_index < snapshot.raft_index:  # a catch-up may have replaced its last entry since
+        checkpoint = Checkpoint(snapshot, replace(checkpoint.point, last=(0, 0), is_end=False), checkpoint.files)
+
+    open_log = partial(
+        RaftLog, disk, f"{directory}/raft", segment_bytes=settings.raft_segment_bytes, durable=checkpoint.point
+    )
+    salvage = _Salvage(disk, settings, checkpoint, has_peers=has_peers, is_survivor=is_survivor)
+    log = None
+    try:
+        log = open_log(is_deferred=True)
+    except CorruptData as error:
+        salvage.problem = str(error)
+
+    def check_entries(applied: int) -> None:
+        """Raise CorruptData if entries after `applied` are lost, and no peer can supply them."""
+        if log is not None and not salvage.problem:
+            salvage.problem = _find_gap(disk, directory, log, applied)
+        if salvage.problem:
+            salvage.require_copy(applied)
+
     events = EventLog(
         disk,
         f"{directory}/events",
         segment_bytes=settings.event_segment_bytes,
         compressed=settings.events_compressed,
+        durable=checkpoint.snapshot,
+        before_truncation=check_entries,
     )
-    log = RaftLog(disk, f"{directory}/raft", segment_bytes=settings.raft_segment_bytes)
-    if events.position < snapshot.position:
-        raise CorruptData(
-            f"{directory}/events ends at position {events.position}, but position {snapshot.position} was durable "
-            f"before the Raft log was compacted"
-        )
+    check_entries(max(snapshot.raft_index, events.raft_index))
+    if log is None or salvage.problem:
+        if log is not None:
+            log.abandon()
+        snapshot = salvage.replace_log(events)
+        log = open_log()
+    else:
+        log.finish_opening()
+    if checkpoint.point.is_end:  # from now on, the Raft log may have more than the checkpoint says
+        write_checkpoint(disk, directory, replace(checkpoint, point=replace(checkpoint.point, is_end=False)))
+
     applied = max(snapshot.raft_index, events.raft_index)
-    mark = read_mark(disk, directory)
+    is_new = settings.joining and log.last_index <= 1
+    mark = read_mark(disk, directory, if_damaged=CatchUpMarker.JOINING if is_new else CatchUpMarker.BEHIND)
     is_empty = not applied and not log.last_index and mark is CatchUpMarker.NONE
     machine = StateMachine(events, adjudicator_for(events, settings), lambda index: load_fragment(log, index))
-    if mark is not CatchUpMarker.NONE:
-        return Recovered(snapshot, events, log, machine, applied, mark, is_empty)
-    if applied > max(log.last_index, 0) or log.first_index > applied + 1:
-        raise CorruptData(
-            f"{directory}/raft holds entries {log.first_index} to {log.last_index}, but the event log has applied "
-            f"{applied}"
-        )
-    log.commit_floor = applied
-    restage(machine, log, applied)
+    if mark is CatchUpMarker.NONE:
+        assert log.first_index <= applied + 1 <= log.last_index + 1
+        log.commit_floor = applied
+        restage(machine, log, applied)
     return Recovered(snapshot, events, log, machine, applied, mark, is_empty)
 
 
-def adjudicator_for(events: EventLog, settings: ReplicaSettings) -> Adjudicator:
-    """Create an adjudicator positioned at the end of the event log, from which it reloads state on demand."""
+def _is_catching_up(disk: Disk, directory: str) -> bool:
+    return read_mark(disk, directory, if_damaged=CatchUpMarker.BEHIND) is not CatchUpMarker.NONE
+
+
+def _find_gap(disk: Disk, directory: str, log: RaftLog, applied: int) -> str:
+    """Return how a Raft log without damaged records fails to continue after the entry `applied`, or ""."""
+    if log.first_index <= applied + 1 <= log.last_index + 1 or _is_catching_up(disk, directory):
+        return ""
+    return (
+        f"{directory}/raft holds entries {log.first_index} to {log.last_index}, but the event log has applied {applied}"
+    )
+
+
+class _Salvage:
+    """Decides what a damaged Raft log keeps, and what the node must get from its peers.
+
+    Args:
+        checkpoint: No entry up to its snapshot is needed, except for the fragments of its undecided transactions.
+
+    Attributes:
+        problem: The damage, or "" while none is known.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        settings: ReplicaSettings,
+        checkpoint: Checkpoint,
+        *,
+        has_peers: bool,
+        is_survivor: bool,
+    ) -> None:
+        self._disk = disk
+        self._directory = settings.directory
+        self._point = checkpoint.point
+        self._durable = checkpoint.snapshot
+        self._has_peers = has_peers
+        self._is_survivor = is_survivor
+        self._name = settings.name
+        self.problem = ""
+
+    @cached_property
+    def _entries(self) -> SoundEntries:
+        return SoundEntries(self._disk, f"{self._directory}/raft", self._point)
+
+    @cached_property
+    def _is_alone(self) -> bool:
+        """Check whether no other voter exists that could have a lost entry."""
+        entries, configuration = self._entries, self._durable.configuration
+        later = [each for each in entries.indices_of_kind(EntryKind.MEMBERSHIP) if each > self._durable.raft_index]
+        if later:
+            configuration = decode_configuration(entries.entry(later[-1])[0])
+        has_voters = bool(set(configuration.voters) - {self._name}) if configuration.members else self._has_peers
+        return self._is_survivor or not has_voters
+
+    def _is_end_known(self, applied: int) -> bool:
+        # A later event shows that the checkpoint is outdated, and so is what it says about the end.
+        return self._entries.is_end_known and applied <= self._entries.last[1]
+
+    def require_copy(self, applied: int) -> None:
+        """Raise CorruptData if this node is alone, and has lost something that it needs after the entry `applied`."""
+        if not self._is_alone:
+            return
+
+        entries, applied = self._entries, max(applied, self._durable.raft_index)
+        needed = range(applied + 1, entries.last[1] + 1)
+        lost = next((f"Raft entry {index}" for index in needed if index not in entries), "")
+        is_last_applied = entries.ends_with_one_record and applied == entries.last[1] + 1
+        if not lost and not (self._is_end_known(applied) or is_last_applied):
+            lost = f"the end of the Raft log, after entry {applied}"
+        if not lost and self._first_needed(applied) is None:
+            lost = "the beginning of a large transaction"
+        if lost:
+            raise CorruptData(f"{self.problem}; no other copy has {lost}, which may hold committed transactions")
+
+    def _first_needed(self, applied: int) -> int | None:
+        """Return the first entry that a single node needs to apply those after `applied`, or None if one is lost."""
+        entries = self._entries
+        lacking: dict[int, int] = {}  # per transaction that ends after `applied`, the fragments not found yet
+        for index in entries.indices_of_kind(EntryKind.CONCLUSION):
+            if index > applied and isinstance(block := decode_entry(entries.entry(index)[0]), Block):
+                lacking |= {proposal.txid: proposal.fragments for proposal in block.proposals}
+
+        first = applied + 1
+        for index in reversed(entries.indices_of_kind(EntryKind.FRAGMENT)) if lacking else ():
+            txid = load_fragment(entries, index).txid
+            if lacking.get(txid):
+                lacking[txid] -= 1
+                first = min(first, index)
+        is_complete = not any(lacking.values()) and all(index in entries for index in range(first, applied + 1))
+        return first if is_complete else None
+
+    def replace_log(self, events: EventLog) -> Snapshot:
+        """Durably start a new Raft log with the entries that are needed and sound, and return its snapshot."""
+        logger.error("%s; replacing the Raft log with its sound entries", self.problem)
+        with fatal_io(f"cannot replace the damaged Raft log in {self._directory}"):
+            return self._replace_alone(events) if self._is_alone else self._replace_in_cluster(events)
+
+    def _replace_alone(self, events: EventLog) -> Snapshot:
+        """Keep the entries after the event log, which `require_copy` has found to be sound."""
+        entries, durable = self._entries, self._durable
+        applied = max(durable.raft_index, events.raft_index)
+        first = self._first_needed(applied)
+        assert first is not None
+
+        configuration = durable.configuration
+        for index in entries.indices_of_kind(EntryKind.MEMBERSHIP):
+            if durable.raft_index < index <= applied:
+                configuration = decode_configuration(entries.entry(index)[0])
+        snapshot = events.snapshot(applied, configuration)
+
+        save_snapshot(self._disk, self._directory, snapshot)
+        before = max(first - 1, 1)
+        entries.write_log((entries.term_at_most(before), before), max(entries.last[1], before), None)
+        return snapshot
+
+    def _replace_in_cluster(self, events: EventLog) -> Snapshot:
+        """Keep the entries after the checkpoint up to the first damage, and record the loss of the others."""
+        entries, durable = self._entries, self._durable
+        applied = max(durable.raft_index, events.raft_index)
+
+        # The new log begins with a placeholder whose term must be exact. Entry 1 is the same in all logs.
+        start, has_fragments = (0, 1), not durable.staged_from
+        if (term := entries.term_of(durable.raft_index)) is not None:
+            start = term, durable.raft_index
+        if durable.staged_from and (term := entries.term_of(durable.staged_from - 1)) is not None:
+            before_fragments = term, durable.staged_from - 1
+            if entries.continuation(before_fragments)[1] >= durable.raft_index:
+                start, has_fragments = before_fragments, True
+        end = entries.continuation(start)
+
+        # A lost record may have replaced the entries before it with those of another term.
+        is_end_known = self._is_end_known(applied)
+        is_current = applied <= durable.raft_index or (is_end_known and end[0] == entries.last[0])
+        if not (end[1] >= applied and is_current and has_fragments) and not _is_catching_up(
+            self._disk, self._directory
+        ):
+            write_mark(self._disk, self._directory, CatchUpMarker.BEHIND)
+
+        loss = Loss(entries.last, applied, is_exact=is_end_known and entries.is_vote_known)
+        is_whole = loss.is_exact and end >= entries.last
+        if durable.raft_index:
+            save_snapshot(self._disk, self._directory, durable)
+        entries.write_log(start, end[1], None if is_whole else loss)
+        return durable
+
+
+def save_checkpoint(disk: Disk, directory: str, checkpoint: Checkpoint) -> None:
+    """Write a checkpoint with copies of the small files. It may run in another thread. Raises NodeFatal."""
+    files = {}
+    with fatal_io(f"cannot read the files in {directory}"):
+        for name in _COPIED_FILES:
+            files[name] = _read_small_file(disk, directory, name)[0]
+        if not all(files.values()):  # the copy of a file that is damaged or missing is its last one
+            earlier = load_checkpoint(disk, directory).files
+            files = {name: content or earlier.get(name, b"") for name, content in files.items()}
+    write_checkpoint(disk, directory, replace(checkpoint, files=files))
+
+
+def restore_small_files(disk: Disk, directory: str, checkpoint: Checkpoint) -> None:
+    """Replace the small files that are damaged, missing or outdated with their copies. Raises NodeFatal."""
+    for name, version_of in _COPIED_FILES.items():
+        path, copy = f"{directory}/{name}", checkpoint.files.get(name)
+        with fatal_io(f"cannot restore {path}"):
+            if copy and _read_small_file(disk, directory, name)[1] < version_of(path, copy):
+                logger.warning("%s is damaged, missing or outdated; restoring it from the checkpoint", path)
+                write_file(disk, path, copy)
+
+
+def _read_small_file(disk: Disk, directory: str, name: str) -> tuple[bytes, int]:
+    """Return (content, version) of one of `_COPIED_FILES`, or (b"", -1) if it is damaged or missing."""
+    path = f"{directory}/{name}"
+    try:
+        with reading(path):
+            content = read_file(disk, path)
+        return content, _COPIED_FILES[name](path, content)
+    except (FileNotFoundError, CorruptData):
+        return b"", -1
+
+
+def adjudicator_for(events: EventLog, settings: ReplicaSettings, after: tuple[int, int] | None = None) -> Adjudicator:
+    """Create an adjudicator that reloads its state from the event log on demand.
+
+    Args:
+        after: The (position, commit timestamp) of the last event that it knows. By default the end of the log.
+    """
+    position, commit_ts = after or (events.position, events.commit_ts)
     return Adjudicator(
-        position=events.position,
-        commit_ts=events.commit_ts,
+        position=position,
+        commit_ts=commit_ts,
         window_us=settings.window_us,
         bulk_keys_max=settings.bulk_keys_max,
         keys_max=settings.window_keys_max,
@@ -92,7 +341,7 @@ def adjudicator_for(events: EventLog, settings: ReplicaSettings) -> Adjudicator:
     )
 
 
-def restage(machine: StateMachine, log: RaftLog, applied: int) -> None:
+def restage(machine: StateMachine, log: Entries, applied: int) -> None:
     """Reload the fragments (batches of writes) of undecided large transactions into `machine` after a restart.
 
     They are read from the Raft entries up to the index `applied`.
@@ -113,9 +362,23 @@ def restage(machine: StateMachine, log: RaftLog, applied: int) -> None:
     machine.expire()
 
 
-def load_fragment(log: RaftLog, index: int) -> Fragment:
+def load_fragment(log: Entries, index: int) -> Fragment:
     """Return the fragment in the Raft entry `index`. Raises NodeFatal if the entry is not a fragment."""
     fragment = decode_entry(log.entry(index)[0])
     if not isinstance(fragment, Fragment):
         raise NodeFatal(f"Raft entry {index} should be a fragment")
     return fragment
+
+
+def apply_entry(machine: StateMachine, index: int, command: bytes) -> Iterator[object]:
+    """Apply an entry in steps, outside a running replica, with the same decisions as `journal.runtime.applier`."""
+    content = decode_entry(command)
+    if isinstance(content, Fragment):
+        machine.stage(index, content)
+    elif isinstance(content, Block):
+        machine.abandon(content.abandoned)
+        if len(content.proposals) == 1 and content.proposals[0].fragments:
+            yield from machine.conclude(index, content.timestamp, content.proposals[0])[1] or ()
+        elif content.proposals:
+            machine.apply(index, content.timestamp, content.proposals)
+    yield None

@@ -19,6 +19,7 @@ other calls to a component further down go through callback attributes that `Rep
 | `Proposer`      | partition detection; routes each proposal                 | `journal.runtime.proposer`    |
 | `LogCompactor`   | event log fsync and Raft log compaction schedule          | `journal.runtime.compaction` |
 | `Feeds`         | catch-up from a peer's event log; serving the local one   | `journal.runtime.feeds`      |
+| `Repair`        | damaged segments, and the search for sound copies         | `journal.runtime.repair`       |
 | `Driver`        | whether an iteration is due or an fsync is in flight      | `journal.runtime.driver`       |
 
 For restarts, see `journal.runtime.recovery`. DESIGN.md has measurements from tests/journal/bench_commit.py on a 2-core
@@ -44,6 +45,7 @@ from journal.environment import Environment
 from journal.errors import NodeFatal
 from journal.event import Outcome, Proposal, Verdict
 from journal.feeds.catch_up import CatchUpMarker
+from journal.log.checkpoint import Checkpoint
 from journal.log.fsync import synchronizer_for
 from journal.proposals.queue import ProposalQueue
 from journal.proposals.transaction_ids import IdMark, TransactionIds
@@ -83,7 +85,8 @@ from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members, timing_of
 from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
-from journal.runtime.recovery import Recovered, load_fragment, recover
+from journal.runtime.recovery import Recovered, load_fragment, recover, save_checkpoint
+from journal.runtime.repair import ArchivedEvents, Repair
 from journal.runtime.report import ClusterStatus, MemberStatus, role_of
 from journal.settings import ReplicaSettings as ReplicaSettings
 
@@ -91,7 +94,7 @@ logger = logging.getLogger(__name__)
 
 
 class Replica:
-    """One member of the journal. Only the first four attributes below exist before `start`.
+    """One member of the journal. Only the first five attributes below exist before `start`.
 
     Args:
         environment: Provides the clock, random source, disk and network.
@@ -103,13 +106,14 @@ class Replica:
     Attributes:
         name: This node's name.
         clock: The hybrid clock.
+        archived_events: Returns a log that has the event at a position, for repairs. Set it before `start`.
         on_note: Called with each note that another member sent with `broadcast_note`.
         lifetime: The running state. `lifetime.failed` completes with the NodeFatal that stopped the replica.
         transaction_ids: Allocates ids for the transactions that start on this node.
         log, events: The Raft log and the event log.
         machine: The state machine, which adjudicates proposals and publishes events.
         transport, consensus, membership, notification, disks, transfer, forwarder: The Raft layer (`journal.raft`).
-        queue, applier, reads, members, histories, proposer, keeper, feeds, driver: See the module docstring.
+        queue, applier, reads, members, histories, proposer, keeper, feeds, repair, driver: See the module docstring.
         propose, submit, propose_large, begin_large: Shortcuts to the methods of `proposer`.
     """
 
@@ -134,6 +138,7 @@ class Replica:
         self.clock = HybridClock(environment.clock)
         self.space = FreeSpace(settings.name, environment.clock.monotonic)
         self.on_note: Callable[[bytes], object] = lambda data: None
+        self.archived_events: ArchivedEvents | None = None
         self.lifetime = Lifetime(environment.clock.monotonic, self._on_failure)
 
     # ---- startup ----------------------------------------------------------------------------------------------------
@@ -151,7 +156,7 @@ class Replica:
         """
         lifetime, settings = self.lifetime, self.settings
         lifetime.begin()
-        found = recover(self.environment.disk, settings)
+        found = recover(self.environment.disk, settings, has_peers=bool(self._peers))
         self._open(found)
         self.machine.held_position = float("inf") if awaits_subscriber else 0
         joins = (settings.joining and found.is_empty) or found.mark is CatchUpMarker.JOINING
@@ -282,8 +287,9 @@ class Replica:
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
         self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed, self.histories.prepare_removal)
         self.feeds = Feeds(core, applier, members, proposer, keeper, self._client_tls)
+        self.repair = Repair(core, applier, members, keeper, self.feeds, self.archived_events)
         synchronizer = (environment.synchronizer or synchronizer_for)(lifetime.loop, log.file)
-        self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper)
+        self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper, self.repair)
 
     def _wire_callbacks(self) -> None:
         """Set the callbacks through which components notify the components that depend on them."""
@@ -311,6 +317,8 @@ class Replica:
         transport.on_feed = self.feeds.endpoint.accept
         applier.on_membership = members.on_applied
         applier.on_progress = self.reads.on_progress
+        applier.on_damaged_history = self.repair.suspend_applying
+        self.repair.seal_log, self.repair.commit_nothing = self.seal_log, self.commit_nothing
         applier.start_compaction = self.keeper.begin
         applier.start_fsync = self.keeper.start_fsync
         self.reads.leases.is_fit = self._stores_promptly
@@ -357,6 +365,9 @@ class Replica:
             self.events.close()  # close first: its buffered writes are built from the Raft log
             self.log.close()
             self._id_mark.close()
+            if (checkpoint := self.keeper.checkpoint()) is not None:
+                closed = Checkpoint(checkpoint.snapshot, self.log.end_point)
+                save_checkpoint(self.environment.disk, self.settings.directory, closed)
 
     async def close(self, reason: str) -> None:
         """Stop immediately: answer all waiting callers and stop all work. Data already written is left unchanged."""
@@ -364,6 +375,7 @@ class Replica:
         self.driver.stop()
         self._answer_all(reason)
         self.feeds.stop()
+        self.repair.stop()
         await self.transport.stop()
         await self.feeds.endpoint.close()
         await self.lifetime.ended()

@@ -23,7 +23,7 @@ from journal.environment import Disk
 from journal.event import NO_PROVENANCE, Event, Write
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
-from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
+from journal.log.snapshot import save_snapshot
 from journal.log.timelines import Timelines
 from journal.proposals.transaction_ids import IdMark
 from journal.raft.identity import Identities
@@ -90,16 +90,12 @@ def begin_cluster(
     events.close()
     log = RaftLog(disk, f"{directory}/raft")
     log.begin_after(index, _FIRST_TERM)
+    log.end_loss()  # of a survivor, whose former peers are gone
     log.close()
     ids = IdMark(disk, directory)
     ids.write(used_us)
     ids.close()
-    names = [member.name for member in configuration.members]
-    save_snapshot(
-        disk,
-        directory,
-        Snapshot(FORMAT_VERSION, index, events.position, events.commit_ts, events.hash, names, configuration),
-    )
+    save_snapshot(disk, directory, events.snapshot(index, configuration))
     return added
 
 

@@ -15,12 +15,13 @@ from functools import partial
 from journal.adjudication.state_machine import StateMachine
 from journal.configuration import Peer
 from journal.environment import Disk
-from journal.event import Block, Event, Fragment, decode_entry
+from journal.event import Event
 from journal.feeds.catch_up import CatchUpMarker, remove_mark, write_mark
+from journal.log.checkpoint import remove_checkpoint
 from journal.log.event_log import EventLog
 from journal.proposals.transaction_ids import IdMark
 from journal.raft.identity import remove_identities
-from journal.runtime.recovery import Recovered, adjudicator_for, load_fragment, recover, restage
+from journal.runtime.recovery import Recovered, adjudicator_for, apply_entry, load_fragment, recover, restage
 from journal.runtime.restore_bootstrap import begin_cluster
 from journal.settings import ReplicaSettings
 
@@ -40,7 +41,7 @@ class _Discarding(EventLog):
 
 def survey(disk: Disk, settings: ReplicaSettings) -> tuple[int, int]:
     """Return the last position and commit timestamp (µs) that `complete_events` would reach. This changes nothing."""
-    found = recover(disk, settings)
+    found = recover(disk, settings, is_survivor=True)
     log, events = found.log, found.events
     machine = StateMachine(_Discarding(events), adjudicator_for(events, settings), partial(load_fragment, log))
     if found.mark is CatchUpMarker.NONE:
@@ -53,7 +54,8 @@ def survey(disk: Disk, settings: ReplicaSettings) -> tuple[int, int]:
 
 def complete_events(disk: Disk, settings: ReplicaSettings) -> None:
     """Apply all Raft entries to the event log. The old cluster may decide otherwise, so it will reject this member."""
-    found = recover(disk, settings)
+    found = recover(disk, settings, is_survivor=True)
+    remove_checkpoint(disk, settings.directory)  # it has copies of the identity and of the old cluster's snapshot
     remove_identities(disk, settings.directory)
     if found.mark is CatchUpMarker.NONE:  # during a catch-up, the Raft log is older than the events
         _apply_entries(found, found.machine)
@@ -74,16 +76,7 @@ def found_cluster(disk: Disk, settings: ReplicaSettings, own: Peer) -> None:
 
 
 def _apply_entries(found: Recovered, machine: StateMachine) -> None:
-    """Apply the entries after `found.applied`, with the same decisions as `journal.runtime.applier`."""
+    """Apply the entries after `found.applied`."""
     for index in range(found.applied + 1, found.log.last_index + 1):
-        content = decode_entry(found.log.entry(index)[0])
-        if isinstance(content, Fragment):
-            machine.stage(index, content)
-        elif isinstance(content, Block):
-            machine.abandon(content.abandoned)
-            if len(content.proposals) == 1 and content.proposals[0].fragments:
-                for _ in machine.conclude(index, content.timestamp, content.proposals[0])[1] or ():
-                    pass
-            elif content.proposals:
-                machine.apply(index, content.timestamp, content.proposals)
+        for _ in apply_entry(machine, index, found.log.entry(index)[0]):
             found.events.write_behind()

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
 from journal.channel import Body, Kind
-from journal.errors import BorealError
+from journal.errors import BorealError, DamagedHistory, StatementFailed
 from journal.event import Event, encode_event_body
 from journal.log.event_log import EventPlace, LocatedEvent, LocatedRecord, LookupKey, RecordBoundary
 from journal.log.event_records import EVENT_PREFIX_BYTES, OPEN_KINDS
@@ -89,7 +89,7 @@ class RemoteEventLog:
         return self._wait(self._find(key, value))
 
     async def _find(self, key: LookupKey, value: int) -> EventPlace:
-        request = Find(self.position, key, min(max(value, 0), _VALUE_MAX))
+        request = Find(self.position, key, min(max(value, 0), _VALUE_MAX), reads_damage=True)
         place = await self._ask(FIND, request)
         if key == "position" and value <= request.through:
             if len(self._places) >= PLACES_MAX:
@@ -104,7 +104,7 @@ class RemoteEventLog:
         require_waiting()
         through, lsn = self.position, after.lsn if after is not None else 0
         while position <= through:
-            sent = self._wait(self._records(Records(through, position, lsn, read_bytes)))
+            sent = self._wait(self._records(Records(through, position, lsn, read_bytes, reads_damage=True)))
             for kind, first, last, lsn, payload in sent:
                 is_complete = kind not in OPEN_KINDS
                 yield LocatedRecord(Record(0, kind, 0, 0, first, payload), last, is_complete, RecordBoundary(0, 0, lsn))
@@ -131,6 +131,8 @@ class RemoteEventLog:
                 if not client.lifetime.running:
                     raise ReadFailed("this gateway is stopping: connect to another node") from None
                 await asyncio.sleep(_RETRY_SECONDS)
+        if answer.damage:
+            raise DamagedHistory(answer.damage)
         extent = answer.extent
         self.first_position, self.first_lsn = extent.first_position, extent.first_lsn
         self.retained_after, self.timelines = extent.retained_after, extent.timelines
@@ -141,10 +143,12 @@ class RemoteEventLog:
         pending, results = Pending(), list[Result]()
 
         async def run() -> None:
-            error = None
+            error: StatementFailed | None = None
             try:
                 async with asyncio.timeout(ANSWER_SECONDS_MAX):
                     results.append(await work)
+            except DamagedHistory as failure:
+                error = failure
             except (TimeoutError, BorealError) as failure:
                 reason = str(failure) or f"no journal member has answered for {ANSWER_SECONDS_MAX:g} s"
                 error = ReadFailed(f"could not read the journal: {reason}", hint="Check `boreal status`, and retry.")
@@ -198,8 +202,10 @@ class RemoteEventLog:
     async def _ask_lsn(self, position: int) -> None:
         try:
             place = await self._find("position", position)
-        except ReadFailed:
-            return  # the gateway is stopping
+        except (ReadFailed, DamagedHistory):
+            self._unlocated = []
+            self._report([])  # the readers meet the same error when they use `records`
+            return
         finally:
             self._is_locating = False
         self._next = place.position, place.lsn

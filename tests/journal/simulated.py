@@ -36,7 +36,7 @@ class Loss(Enum):
 
 
 class _Inode:
-    __slots__ = ("content", "durable", "pending", "writes_count")
+    __slots__ = ("bad_sector", "content", "durable", "pending", "writes_count")
 
     def __init__(self) -> None:
         self.content = bytearray()
@@ -44,6 +44,11 @@ class _Inode:
         self.pending: list[tuple[int, bytes]] = []
         self.writes_count = 0
         """Total number of writes so far. `pending` holds the most recent of them."""
+        self.bad_sector: int | None = None
+        """The offset of a sector that cannot be read until it is written or cut off."""
+
+    def has_bad_sector(self, start: int, end: int) -> bool:
+        return self.bad_sector is not None and start < self.bad_sector + SECTOR_BYTES and self.bad_sector < end
 
 
 class SimulatedFile:
@@ -65,12 +70,16 @@ class SimulatedFile:
             self._disk.grow(end - len(content), self._path)
             content.extend(bytes(end - len(content)))
         content[offset:end] = data
+        if self._inode.has_bad_sector(offset, end):
+            self._inode.bad_sector = None
         self._inode.pending.append((offset, bytes(data)))
         self._inode.writes_count += 1
 
     def read(self, length: int, offset: int) -> bytes:
         """Read from the simulated page cache."""
         self._disk.check("read", self._path)
+        if self._inode.has_bad_sector(offset, offset + length):
+            raise OSError(errno.EIO, os.strerror(errno.EIO), self._path)
         return bytes(self._inode.content[offset : offset + length])
 
     def written(self, start: int, end: int) -> list[tuple[int, int]]:
@@ -104,6 +113,8 @@ class SimulatedFile:
         Journaling file systems order a size change before later fsyncs.
         """
         self._disk.check("write", self._path)
+        if self._inode.has_bad_sector(size, len(self._inode.content)):
+            self._inode.bad_sector = None
         for content in (self._inode.content, self._inode.durable):
             if len(content) > size:
                 del content[size:]
@@ -237,6 +248,27 @@ class SimulatedDisk:
             if offset < len(content):
                 content[offset] ^= 1 << bit
 
+    def content(self, path: str) -> bytes:
+        """Return what a file holds, even if it cannot be read."""
+        return bytes(self._names[path].content)
+
+    def paths(self) -> list[str]:
+        """Return the sorted paths of all files."""
+        return sorted(self._names)
+
+    def overwrite(self, path: str, content: bytes | None) -> None:
+        """Durably replace what a file holds, or remove the file if `content` is None. Open files see the change."""
+        if content is None:
+            del self._names[path]
+            self._durable_names.pop(path, None)
+        else:
+            inode = self._names[path]
+            inode.content[:], inode.durable[:], inode.pending = content, content, []
+
+    def break_sector(self, path: str, offset: int) -> None:
+        """Make every read of the sector with this offset fail with EIO."""
+        self._names[path].bad_sector = offset - offset % SECTOR_BYTES
+
     def crash(self, chance: Random, loss: Loss) -> None:
         """Simulate a crash in place, leaving what a restart would find. Open files must not be used afterward."""
         survivor = self.after_crash(chance, loss)
@@ -289,6 +321,7 @@ class SimulatedDisk:
         found = _Inode()
         found.content = survivor
         found.durable = bytearray(survivor)
+        found.bad_sector = inode.bad_sector
         return found
 
 

@@ -98,7 +98,7 @@ def _check_presence(found: list[Transaction], history: History) -> Iterator[str]
             )
         by_txid[transaction.txid] = transaction
         attempt = history.attempts.get(transaction.txid)
-        if attempt is None and transaction.given_up:
+        if attempt is None and (transaction.given_up or not (transaction.writes or transaction.locks)):  # the journal's
             continue
         if attempt is None:
             yield f"event {transaction.position} is of transaction {transaction.txid}, which was never proposed"

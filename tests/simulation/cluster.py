@@ -21,7 +21,8 @@ from typing import Any
 from journal.configuration import Peer
 from journal.disk_files import read_file, write_file
 from journal.environment import Environment
-from journal.errors import BorealError, NodeFatal
+from journal.errors import BorealError, DamagedEntry, NodeFatal
+from journal.runtime.repair import ArchivedEvents
 from journal.runtime.replica import Replica, ReplicaSettings
 from tests.journal.simulated import Loss, SimulatedDisk, SimulatedSynchronizer
 from tests.simulation.history import Trace
@@ -32,6 +33,8 @@ from tests.simulation.shape import Shape
 
 SYNCHRONIZATION_SECONDS_MAX = 1.0
 """Upper bound on fsync latency under any number of faults, so that pending fsyncs finish after the faults end."""
+
+REPAIR_SECONDS_MAX = 30.0
 
 EPOCH_US = 1_700_000_000_000_000
 REGIONS = ("north", "south", "west")
@@ -139,6 +142,7 @@ class SimulatedNode:
         process: The node's current incarnation, or None while it is down.
         replica, rows: The replica and storage view of that incarnation.
         expected_failures: The reasons for which the node may currently stop itself. Empty if it must not.
+        is_damaged: True from damage to the disk until a scrub has found nothing more.
         absent: True if the node should not be a member and must not be started.
         joining: True if the node, when started with an empty disk, waits to be added to the cluster.
     """
@@ -160,10 +164,11 @@ class SimulatedNode:
         self.process: Process | None = None
         self.replica: Replica | None = None
         self.rows = Rows()
+        self.has_rows = True
         self.incarnation = 0
         self.stopped_at = float("inf")  # known only after `sleep`
         self._has_demand = False
-        self.started = False
+        self.started = self.is_damaged = False
         self.expected_failures: set[str] = set()
         self.witness = self.name == cluster.shape.witness
         self.serves_sql = not self.witness
@@ -215,8 +220,12 @@ class SimulatedNode:
         ]
         settings = cluster.replica_settings(self)
         replica = self.replica = Replica(environment, settings, address=(self.name, 1), peers=peers)
+        replica.archived_events = cluster.archived_events
         try:
             await replica.start()
+            if self.is_damaged and self.has_rows:  # as a node does before it replays events into its storage view
+                is_usable = self.rows.position <= replica.frontier.position
+                await replica.repair.require_events(self.rows.position if is_usable else 0, REPAIR_SECONDS_MAX)
         except NodeFatal as error:
             self._failed(process, error)
             return
@@ -228,7 +237,7 @@ class SimulatedNode:
             await asyncio.sleep(0.005)
         if self.rows.position > replica.frontier.position:
             self.rows = Rows()
-        if not cluster.clients:  # otherwise the journal is truncated, and the member has only a system view
+        if self.has_rows and not cluster.clients:  # with those, the journal is truncated and has only a system view
             replica.subscribe(self.rows.apply, self.rows.position, self.rows)
         cluster.trace(
             self.name,
@@ -247,7 +256,7 @@ class SimulatedNode:
         if not process.alive:
             return
         self.cluster.trace(self.name, f"stops with a fatal error: {error}")
-        if not self.expected_failures:
+        if not self.expected_failures and not (self.is_damaged and isinstance(error, DamagedEntry)):
             self.cluster.unexpected(f"{self.name} stopped by itself: {error}")
         self.cluster.count("stopped by itself")
         self.crash(Loss.NOTHING)
@@ -373,6 +382,7 @@ class Cluster:
     on_disk_lost: Callable[[SimulatedNode], None] = lambda node: None
     on_candidate: Callable[[SimulatedNode], None] = lambda node: None
     flood: Callable[[SimulatedNode], None] = lambda node: None
+    archived_events: ArchivedEvents | None = None
     finished: bool = False
     nodes: list[SimulatedNode] = field(default_factory=list)
     clients: list[SimulatedNode] = field(default_factory=list)

@@ -17,6 +17,7 @@ from random import Random
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from tests.journal.simulated import Loss
 from tests.simulation.cluster import Cluster, SimulatedNode
+from tests.simulation.damage import damage_disk
 from tests.simulation.leadership import ambush, return_of_the_leader, sleep, transfer
 from tests.simulation.members import Operator, grow, move_vote, replace
 
@@ -359,6 +360,7 @@ ON_REQUEST: Faults = {
     "sleep": (8, sleep),
     "old_image": (24, Nemesis.old_image),
     "move_vote": (12, move_vote),
+    "damage_disk": (16, damage_disk),
 }
 """Faults that occur only if a plan names them."""
 

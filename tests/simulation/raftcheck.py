@@ -81,6 +81,8 @@ class RaftObserver:
         """Check a recovered node's existing log, and install hooks that check each new entry."""
         assert node.replica is not None
         log: Any = node.replica.log
+        if log.loss is not None or node.is_damaged:
+            self._accept_loss(node.name, log)
         self._check_persistent_state(node.name, log)
         self._listen(node)
         for index in range(log.first_index, log.last_index + 1):
@@ -127,7 +129,8 @@ class RaftObserver:
 
         log.compact = noted_compact
         self._durable[node.name] = log.last_index
-        node.replica.subscribe(lambda events: self.publish(node.name, events), node.replica.events.first_position - 1)
+        after = None if node.is_damaged else node.replica.events.first_position - 1  # the final check reads them
+        node.replica.subscribe(lambda events: self.publish(node.name, events), after)
         self._seen[node.name] = _Seen(0)
 
     def forget(self, node: SimulatedNode) -> None:
@@ -136,6 +139,16 @@ class RaftObserver:
         told = self._acknowledged_ends.pop(node.name, 0)
         self._lost_ends[node.name] = told if WITHOUT_DISK in node.expected_failures or node.disk is node.image else 0
         self._sent_votes = {told: vote for told, vote in self._sent_votes.items() if told[0] != node.name}
+
+    def _accept_loss(self, name: str, log: Any) -> None:
+        """Release a damaged node from the promises that it knows it may have broken."""
+        loss, told = log.loss, self._acknowledged_ends.get(name, 0)
+        self._lost_ends[name] = max(told, self._lost_ends.get(name, 0))
+        if loss is not None and (not loss.is_exact or loss.last[1] >= told):
+            self._acknowledged_ends[name] = min(told, log.last_index)
+        if loss is not None and not loss.is_exact:
+            self._sent_terms.pop(name, None)
+            self._sent_votes = {told: vote for told, vote in self._sent_votes.items() if told[0] != name}
 
     def _listen(self, node: SimulatedNode) -> None:
         """Hook the node's transport to record the terms, votes and acknowledgments that it sends."""

@@ -319,6 +319,9 @@ class _Run:
         gateways = self._gateways
         if gateways is not None:
             await cluster.wait_for(lambda: not gateways.has_jobs, OPERATOR_SECONDS, "an index is not built to its end")
+        await cluster.wait_for(
+            lambda: not any(node.is_damaged for node in cluster.nodes), REPAIR_SECONDS, "damage is not repaired"
+        )
         await cluster.wait_for(self._agree, AGREEMENT_SECONDS, "the nodes do not agree")
         self._problems += check_logs(cluster)
         if self._gateways is None:
