@@ -154,7 +154,7 @@ def decode_raft_header(path: str, payload: bytes) -> RaftHeader:
 
 
 def load_loss(disk: Disk, directory: str) -> Loss | None:
-    """Return the loss that is recorded in a log's directory, or None. A damaged record stands for a loss of unknown size."""
+    """Return the loss that is recorded in a log's directory, or None. If damaged, its size is unknown."""
     try:
         return read_checked(disk, f"{directory}/{LOSS_NAME}", Loss)
     except FileNotFoundError:

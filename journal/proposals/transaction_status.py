@@ -86,8 +86,6 @@ async def resolve(journal: Journal, txid: int, *, fences: bool = True) -> Transa
 
     The duration is bounded by the timeouts of a strong read and of a commit, plus the event log search.
 
-    Raises:
-        CorruptData: The event log is damaged.
     """
     if txid <= 0:
         return TransactionStatus.UNKNOWN  # not a valid transaction id
