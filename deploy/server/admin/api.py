@@ -29,6 +29,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from deploy.server import confinement
+from deploy.server.data.scrub import Place, PlaceStatus, Scrubber
 from journal import system
 from journal.configuration import Peer
 from journal.errors import BorealError
@@ -143,6 +144,12 @@ class RetentionOrder(msgspec.Struct, forbid_unknown_fields=True):
     """Request to change the age at which events are removed from the journal, until the node stops."""
 
     age_us: Annotated[int, msgspec.Meta(ge=1)]
+
+
+class ScrubOrder(msgspec.Struct, forbid_unknown_fields=True):
+    """Request to begin reading these places, and for the `PlaceStatus` of all. Without places, only for the latter."""
+
+    places: tuple[Place, ...] = ()
 
 
 class Containment(msgspec.Struct):
@@ -286,6 +293,7 @@ class Control:
     picture: Callable[[], Awaitable[msgspec.Struct]]
     ranges: Callable[[], RangeLocations] | None = None
     placer: Placer | None = None
+    scrubber: Scrubber | None = None
     erasure: Callable[[ErasureOrder], Awaitable[ErasureStatus]] | None = None
     token: str = field(default_factory=lambda: secrets.token_urlsafe(32), repr=False)
     is_closed: bool = False
@@ -409,6 +417,12 @@ def send_erasure_request(directory: Path, order: ErasureOrder) -> ErasureStatus:
     """Send the request to the member running in `directory`. Raise ControlError if it is rejected, or there is none."""
     with _post(directory, "erasure", order, SECONDS_MAX + 5) as response:
         return msgspec.json.decode(response.read(), type=ErasureStatus)
+
+
+def send_scrub_request(directory: Path, order: ScrubOrder) -> list[PlaceStatus]:
+    """Send the request to the node running in `directory`. Raise ControlError if there is none."""
+    with _post(directory, "scrub", order, SECONDS_MAX) as response:
+        return msgspec.json.decode(response.read(), type=list[PlaceStatus])
 
 
 def fetch_containment(directory: Path, end: ChainEnd) -> Containment:

@@ -33,6 +33,7 @@ from deploy.server.admin.api import (
     MemberOrder,
     Position,
     RetentionOrder,
+    ScrubOrder,
 )
 from deploy.server.data.checkpoints import LENT_MAX, CheckpointRefused
 from deploy.server.data.restored_ranges import map_writes
@@ -79,6 +80,7 @@ class AdminHandlers:
             web.post("/control/ranges", self._ranges),
             web.post("/control/contains", self._contains),
             web.post("/control/retention", self._retention),
+            web.post("/control/scrub", self._scrub),
         ]
 
     @asynccontextmanager
@@ -187,6 +189,12 @@ class AdminHandlers:
             return _answer(NO_JOURNAL)
         self._control.retention.set_age(order.age_us)
         return _answer("")
+
+    async def _scrub(self, request: web.Request) -> web.Response:
+        order = await self._decode_request(request, ScrubOrder)
+        assert self._control.scrubber is not None
+        self._control.scrubber.request(order.places)
+        return web.Response(body=msgspec.json.encode(self._control.scrubber.places))
 
     async def _checkpoint(self, request: web.Request) -> web.StreamResponse:
         order = await self._decode_request(request, CheckpointOrder)

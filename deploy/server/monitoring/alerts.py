@@ -188,6 +188,20 @@ ALERTS = (
         "The archive of {{ $labels.instance }} is slow, full or unreachable. Run `boreal status` for the reason.",
     ),
     Alert(
+        "BorealDamageRemains",
+        "boreal_scrub_problems > 0",
+        "15m",
+        "critical",
+        "{{ $labels.instance }} cannot read or repair its {{ $labels.place }}. Run `boreal status` for the details.",
+    ),
+    Alert(
+        "BorealScrubOverdue",
+        f"time() - boreal_scrub_timestamp_seconds > {14 * DAY_SECONDS}",
+        "1h",
+        "warning",
+        "{{ $labels.instance }} has not read its {{ $labels.place }} in full for two weeks. Run `boreal data scrub`.",
+    ),
+    Alert(
         "BorealHistoryShortens",
         "boreal_history_ratio > 0.7",
         "5m",

@@ -128,6 +128,20 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The archive of {{ $labels.instance }} is slow, full or unreachable. Run `boreal status` for the reason."
+      - alert: BorealDamageRemains
+        expr: "boreal_scrub_problems > 0"
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} cannot read or repair its {{ $labels.place }}. Run `boreal status` for the details."
+      - alert: BorealScrubOverdue
+        expr: "time() - boreal_scrub_timestamp_seconds > 1209600"
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} has not read its {{ $labels.place }} in full for two weeks. Run `boreal data scrub`."
       - alert: BorealHistoryShortens
         expr: "boreal_history_ratio > 0.7"
         for: 5m

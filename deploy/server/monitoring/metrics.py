@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from deploy.server.config import Config
     from deploy.server.data.disk_space import DiskSpace
     from deploy.server.data.retention import RetainedEvents, Retention
+    from deploy.server.data.scrub import Scrubber
     from deploy.server.data.version_limit import VersionLimit
     from deploy.server.monitoring.loop_lag import LoopLagMonitor
     from deploy.server.monitoring.samples import Samples
@@ -140,6 +141,10 @@ class Node(Protocol):
     @property
     def retention(self) -> Retention | None:
         """Return the journal retention of a member."""
+
+    @property
+    def scrubber(self) -> Scrubber:
+        """Return the scrubber."""
 
     @property
     def is_ready(self) -> bool:
@@ -413,6 +418,19 @@ METRICS: tuple[Metric, ...] = (
         "Expiry time of the certificate in each setting, in seconds since the Unix epoch.",
         lambda node: certificate_expiry_times(node.config),
         labels=("setting",),
+    ),
+    gauge(
+        "boreal_scrub_timestamp_seconds",
+        "When the scrub last read the tables, the journal or the archive in full, in seconds since the Unix epoch. Not "
+        "reported before the first pass has ended.",
+        lambda node: {str(each.place): each.read_at for each in node.scrubber.places if each.read_at},
+        ("place",),
+    ),
+    gauge(
+        "boreal_scrub_problems",
+        "Damage that the scrub could not repair, plus 1 if its latest pass has failed. `boreal status` says more.",
+        lambda node: {str(each.place): len(each.damage) + bool(each.error) for each in node.scrubber.places},
+        ("place",),
     ),
     gauge(
         "boreal_backup_timestamp_seconds",

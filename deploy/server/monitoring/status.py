@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from deploy.server.data.scrub import PlaceStatus
 from journal.runtime.report import ClusterStatus, MemberStatus
 from storage.ranges.reports import Overview
 
@@ -55,6 +56,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
         ranges_unreadable: The number of ranges of which a gateway reaches no serving replica.
         replicas, replica_bytes: The number and size of a storage node's range replicas.
+        scrub: When each place was last read in full, and the damage that remains there.
         problems: Messages about conditions that need an operator's attention.
         storage: The key ranges and the storage nodes, if the cluster has any.
         member_cluster: For a gateway or a storage node, the `cluster` of its `member`. None if that does not answer.
@@ -107,6 +109,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     ranges_unreadable: int | None = None
     replicas: int | None = None
     replica_bytes: int | None = None
+    scrub: list[PlaceStatus] = []
     problems: list[str] = []
     cluster: ClusterStatus | None = None
     storage: Overview | None = None
@@ -117,6 +120,11 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
 def utc_text(commit_ts: int) -> str:
     """Format a commit timestamp (µs since the Unix epoch) as UTC text. Return "" for 0."""
     return f"{datetime.fromtimestamp(commit_ts / 1e6, UTC):%Y-%m-%d %H:%M:%S} UTC" if commit_ts else ""
+
+
+def scrub_text(place: PlaceStatus) -> str:
+    """Format the time at which a place was last read in full."""
+    return (utc_text(round(place.read_at * 1e6)) or "never") + (" (reading now)" if place.is_reading else "")
 
 
 def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 15.0) -> NodeStatus:
@@ -181,6 +189,7 @@ _LABELS = {
 _NOT_LISTED = (
     "cluster",
     "problems",
+    "scrub",
     "storage",
     "member_cluster",
     "stateless_gateways",
@@ -213,6 +222,8 @@ def render(status: NodeStatus) -> RenderableType:
         value = getattr(status, name)
         if name not in _NOT_LISTED and value not in ("", None):
             facts.add_row(_label(name), decimal(value) if name.endswith("_bytes") else _shown(value))
+    for place in status.scrub:
+        facts.add_row(f"{place.place} last read in full", scrub_text(place))
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
     storage = _storage_tables(status.storage) if status.storage is not None else []
     cluster = status.cluster

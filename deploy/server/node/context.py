@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
+from deploy.server.data.scrub import Scrubber
 from deploy.server.node.local_gateway_messages import Setup
 from deploy.server.node.memory import MemoryGuard
 from journal.channel import Endpoint
@@ -43,6 +44,7 @@ class NodeContext:
         stopped_at, applied_by: See `ReplicaSettings`.
         needs_leader: Set by `Node.hasten_election`, possibly before the replica exists.
         archiver: None unless the node is a member with an archive, and no witness.
+        scrubber: Each part adds the passes over its files when it starts.
     """
 
     def __init__(
@@ -65,6 +67,7 @@ class NodeContext:
         self.applied_by: AppliedBy = ()
         self.needs_leader = asyncio.Event()
         self.archiver: Archiver | None = None
+        self.scrubber = Scrubber(self.directory)
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
 

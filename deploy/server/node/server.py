@@ -54,6 +54,7 @@ from deploy.server.config import Config, ConfigError, NodeSettings
 from deploy.server.data.checkpoints import Checkpoints
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.retention import Retention
+from deploy.server.data.scrub import Scrubber, scrub_problems
 from deploy.server.data.view_consumer import mark_damaged
 from deploy.server.data_directory import (
     LOCAL_GATEWAYS_NAME,
@@ -204,6 +205,11 @@ class Node:
         return self._context.archiver
 
     @property
+    def scrubber(self) -> Scrubber:
+        """Return the scrubber, which has no places on a gateway."""
+        return self._context.scrubber
+
+    @property
     def view(self) -> StorageView | None:
         """Return the storage view, which may have only the system keys, or None on a witness."""
         return self.journal.view
@@ -293,7 +299,7 @@ class Node:
             self._diagnostic_state,
             journal.range_locations if isinstance(journal, Member) else None,
         )
-        control.placer = journal.placer
+        control.placer, control.scrubber = journal.placer, context.scrubber
         if isinstance(journal, Member) and self.view is not None:
             control.erasure = partial(request_erasure, journal)
         if journal.placer is not None:
@@ -313,6 +319,8 @@ class Node:
             context.archiver.start()
             self._closing.push_async_callback(context.archiver.close)
         context.spawn(Eraser(journal, self.sql).run())
+        context.spawn(context.scrubber.run())
+        self._closing.push_async_callback(context.scrubber.close)
         if self.local_gateways is not None:
             await self.local_gateways.start()
         self._is_serving = True
@@ -575,6 +583,7 @@ class Node:
             kms_key=kms_key_in_use(config),
             versions_begin_at=utc_text(max([view.horizon for view in views], default=0)),
             versions_percent=round(100 * self.journal.versions.fill),
+            scrub=self.scrubber.places,
         )
         disk = self.disk
         status.disk_room_bytes, status.disk_reserve_bytes = max(disk.measure(), 0), disk.reserve_bytes
@@ -587,6 +596,7 @@ class Node:
         status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
         status.problems = [
             *encryption_problems(config.encryption),
+            *scrub_problems(status.scrub),
             *problems_of(status, certificate_expiry_times(config), backup),
         ]
         status.problems += self.memory.problems()
