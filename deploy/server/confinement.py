@@ -101,7 +101,7 @@ def enter_from_environment() -> None:
 
 @contextlib.contextmanager
 def calling(
-    operation: str, *arguments: object, file: int | None = None, seconds_max: float = CALL_SECONDS_MAX
+    operation: str, *arguments: object, file: int | None = None, seconds_max: float | None = CALL_SECONDS_MAX
 ) -> Iterator[msgspec.Raw]:
     """Yield the result of a call in JSON, and keep its connection open. Raise Refusal, or another OSError."""
     assert current is not None

@@ -75,6 +75,13 @@ def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
         yield Path(f"/proc/self/fd/{file.fileno()}")
 
 
+@contextlib.contextmanager
+def memory_file() -> Iterator[Path]:
+    """Create a temporary file that needs no file system."""
+    with os.fdopen(os.memfd_create("boreal"), "rb") as file:
+        yield Path(f"/proc/self/fd/{file.fileno()}")
+
+
 def raise_file_limit() -> None:
     """Raise the soft limit on open files to the hard limit (`ulimit -Hn`, LimitNOFILE=)."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -63,6 +63,13 @@ def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
         yield Path(file.name)
 
 
+@contextlib.contextmanager
+def memory_file() -> Iterator[Path]:
+    """Create a file in the system's temporary directory, because macOS has no files in memory."""
+    with anonymous_file() as file:
+        yield file
+
+
 def raise_file_limit() -> None:
     """Raise the soft limit on open files. macOS reports an infinite hard limit, but may refuse more than OPEN_MAX."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -158,7 +158,9 @@ class _Call:
     def get_object(self, token: str, name: _ObjectName) -> None:
         if name.endswith(SUFFIX) and (recipient := self._broker.isolation.restore_recipients.get(token)):
             identities = read_identities(self._broker.restore_key_file)
-            EncryptingTarget(self._target(token), [recipient], identities).reencrypt(name, self._file())
+            target = EncryptingTarget(self._target(token), [recipient], identities)
+            target.folder = self._directory
+            target.reencrypt(name, self._file())
         else:
             self._target(token).get(name, self._file())
 

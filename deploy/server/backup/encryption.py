@@ -17,13 +17,15 @@ import os
 import re
 import shutil
 import socket
-from collections.abc import Iterable, Iterator, Sequence
+import time
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, cast
 
-from deploy.server.backup.target import BackupError, Item, Missing, Target
+from deploy.server.backup.target import BackupError, Item, Missing, Target, Unreadable, temporary_file
+from deploy.server.backup.threads import finish
 from deploy.server.keys import kms
 from journal.system import anonymous_file
 
@@ -117,22 +119,41 @@ def parse_identities(content: str, name: str) -> list[Any]:
         raise BackupError(f"{name} does not contain an age or SSH secret key; {advice}") from error
 
 
-class _ChunkReader:
-    """File-like reader over chunks. It saves the iterator's exception, which pyrage would replace with its own."""
+class _Reader:
+    """File-like reader that saves its stream's exception, which pyrage would replace with its own."""
+
+    def __init__(self, stream: BinaryIO) -> None:
+        self._stream = stream
+        self.error: Exception | None = None
+
+    def read(self, size: int) -> bytes:
+        try:
+            return self._stream.read(size)
+        except Exception as error:
+            self.error = error
+            return b""
+
+
+class _RawChunks(io.RawIOBase):
+    """The unbuffered stream of `stream_of`."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = filter(None, chunks)
         self._current = io.BytesIO()
-        self.error: Exception | None = None
 
-    def read(self, size: int) -> bytes:
-        if data := self._current.read(size):
-            return data
-        try:
-            self._current = io.BytesIO(next(self._chunks, b""))
-        except Exception as error:
-            self.error = error
-        return self._current.read(size)
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        if count := self._current.readinto(buffer):
+            return count
+        self._current = io.BytesIO(next(self._chunks, b""))
+        return self._current.readinto(buffer)
+
+
+def stream_of(chunks: Iterable[bytes]) -> BinaryIO:
+    """Return a stream of the concatenated chunks. A read raises the iterator's exceptions."""
+    return cast(BinaryIO, io.BufferedReader(_RawChunks(chunks)))
 
 
 class _Writer:
@@ -161,6 +182,8 @@ class EncryptingTarget:
 
     Attributes:
         recipients: Public keys that new objects are encrypted to. Empty means no encryption.
+        folder: Where objects are kept before they are uploaded. None means in memory.
+        intact, damaged: The names of the objects that were last read back with the right contents, and with others.
 
     Raises:
         BackupError: A recipient is not a valid public key.
@@ -171,6 +194,9 @@ class EncryptingTarget:
         self._target = target
         self.recipients = tuple(sorted({" ".join(key.split()[:2]) for key in recipients}))  # drops SSH key comments
         self._identities = identities
+        self.folder: Path | None = None
+        self.intact: set[str] = set()
+        self.damaged: set[str] = set()
 
     def __str__(self) -> str:
         return str(self._target)
@@ -225,30 +251,53 @@ class EncryptingTarget:
     def put_checked(self, stem: str, suffix: str, chunks: Iterable[bytes]) -> str:
         """Write an object like `put`, read it back, and return its name, which has the checksum of the stored bytes."""
         with self._staged(stem + suffix, chunks) as file:
-            self._target.put(name := f"{stem}_{_checksum(file)}{suffix}", file)
-        if not self._matches(name):
-            self.remove([name])
+            checksum = _checksum(file)
+            if (name := f"{stem}_{checksum}{suffix}") in self.damaged:  # the target may refuse to replace an object
+                name = f"{stem}_r{time.time_ns()}_{checksum}{suffix}"
+            self._target.put(name, file)
+        if not finish(self.check(name)):
+            with suppress(BackupError):  # then it stays in `damaged`, and the next writer reads it back too
+                self.remove([name])
             raise BackupError(f"{self}/{name} was read back with other contents than were written")
         return name
 
     def is_intact(self, name: str) -> bool:
         """Check whether an object exists with the checksum in its name, if that has one. This needs no secret key."""
         try:
-            return "_" not in name or self._matches(name)
+            return "_" not in name or finish(self.check(name))
         except Missing:
             return False
 
-    def _matches(self, name: str) -> bool:
+    def check(self, name: str) -> Generator[None, None, bool]:
+        """Read an object in small steps, and return whether it is readable and has the checksum in its name, if any.
+
+        Raises:
+            Missing: The object does not exist.
+            BackupError: The whole target is unreachable.
+        """
+        self.intact.discard(name)
         for _ in range(2):  # one bad transfer must not get a good object deleted
-            with anonymous_file() as file:
-                self._target.get(name, file)
-                if name.removesuffix(SUFFIX).endswith(_checksum(file)):
-                    return True
+            digest = hashlib.sha256()
+            try:
+                with closing(self._target.stream(name)) as pieces:
+                    for piece in pieces:
+                        digest.update(piece)
+                        yield
+            except Missing:
+                raise
+            except Unreadable:
+                self.items(KEYS)  # the object is at fault only if the target answers other requests
+                continue
+            if "_" not in name or name.removesuffix(SUFFIX).endswith(digest.hexdigest()[:16]):
+                self.intact.add(name)
+                self.damaged.discard(name)
+                return True
+        self.damaged.add(name)
         return False
 
     @contextmanager
     def _staged(self, name: str, chunks: Iterable[bytes]) -> Iterator[Path]:
-        with anonymous_file() as file:
+        with temporary_file(self.folder) as file:
             with file.open("wb") as written:
                 if name.endswith(SUFFIX):
                     self._encrypt(name, chunks, written)
@@ -257,11 +306,12 @@ class EncryptingTarget:
             yield file
 
     def _encrypt(self, name: str, chunks: Iterable[bytes], written: BinaryIO) -> None:
-        reader, writer = _ChunkReader(chunks), _Writer(written)
+        reader, writer = _Reader(stream_of(chunks)), _Writer(written)
         try:
             _age().encrypt_io(reader, writer, read_recipients(self.recipients))
         except (_age().EncryptError, OSError) as error:
-            raise BackupError(f"cannot encrypt {self}/{name}: {error}") from error
+            if writer.error is None:
+                raise BackupError(f"cannot encrypt {self}/{name}: {error}") from error
         if (failure := reader.error or writer.error) is not None:
             raise failure
 
@@ -272,13 +322,16 @@ class EncryptingTarget:
             Missing: The object does not exist.
             BackupError: The object cannot be read, or it is encrypted and no secret key was given.
         """
+        self._require_key(name)
+        self._target.get(name, file)
+
+    def _require_key(self, name: str) -> None:
         if name.endswith(SUFFIX) and not self._identities:
             raise BackupError(f"{self}/{name} is encrypted: its secret key is needed (--key FILE)")
-        self._target.get(name, file)
 
     def reencrypt(self, name: str, file: Path) -> None:
         """Download an encrypted object like `download`, and encrypt it to `recipients` if a secret key opens it."""
-        with anonymous_file() as saved:
+        with anonymous_file(self.folder) as saved:
             self.download(name, saved)
             try:
                 with self.content(name, saved) as stream, file.open("wb") as written:
@@ -287,40 +340,55 @@ class EncryptingTarget:
                 shutil.copyfile(saved, file)
 
     @contextmanager
-    def content(self, name: str, file: Path) -> Iterator[BinaryIO]:
-        """Open a downloaded object as a decrypted stream. Raise BackupError on exit if decryption failed."""
-        if not name.endswith(SUFFIX):
-            with file.open("rb") as stream:
-                yield stream
-            return
-        # A forked worker closes the sockets that it inherits. It would keep a pipe open, and both threads waiting.
-        read_end, write_end = (each.detach() for each in socket.socketpair())
-        with ThreadPoolExecutor(1) as thread:
-            decrypted = thread.submit(self._decrypt, name, file, write_end)
-            try:
-                with os.fdopen(read_end, "rb") as stream:
-                    yield stream
-            finally:
-                decrypted.result()  # a decryption failure is the root cause of any error in the reader
+    def content(self, name: str, file: Path | None = None) -> Iterator[BinaryIO]:
+        """Open an object as a decrypted stream: from the file that it was downloaded into, or else from the target.
 
-    def _decrypt(self, name: str, file: Path, descriptor: int) -> None:
-        """Decrypt `file` into a socket, which the reader may close early."""
-        with suppress(ConnectionError), os.fdopen(descriptor, "wb") as pipe, file.open("rb") as sealed:
-            writer = _Writer(pipe)
+        Raises:
+            Unreadable: The object cannot be read, or is too damaged to be decrypted. This may be raised on exit.
+            BackupError: No secret key opens it.
+        """
+        self._require_key(name)
+        with closing(self._target.stream(name)) as pieces, file.open("rb") if file else stream_of(pieces) as stored:
+            if not name.endswith(SUFFIX):
+                yield stored
+                return
+            # A forked worker closes the sockets that it inherits. It would keep a pipe open, and both threads waiting.
+            read_end, write_end = (each.detach() for each in socket.socketpair())
+            with ThreadPoolExecutor(1) as thread:
+                decrypted = thread.submit(self._decrypt, name, stored, write_end)
+                is_abandoned = False
+                try:
+                    with os.fdopen(read_end, "rb") as stream:
+                        yield stream
+                except GeneratorExit:  # the reader has all that it needs, so later damage does not matter
+                    is_abandoned = True
+                    raise
+                finally:
+                    if not is_abandoned:
+                        decrypted.result()  # a decryption failure is the root cause of any error in the reader
+
+    def _decrypt(self, name: str, sealed: BinaryIO, descriptor: int) -> None:
+        """Decrypt a stream into a socket, which the reader may close early."""
+        with suppress(ConnectionError), os.fdopen(descriptor, "wb") as pipe:
+            reader, writer = _Reader(sealed), _Writer(pipe)
             try:
-                _age().decrypt_io(sealed, writer, self._identities)
+                _age().decrypt_io(reader, writer, self._identities)
             except (_age().DecryptError, OSError) as error:
+                if reader.error is not None:
+                    raise reader.error from None
                 if not isinstance(writer.error, ConnectionError):
-                    raise BackupError(f"cannot decrypt {self}/{name}: {error}") from error
+                    kind = BackupError if self.is_intact(name) else Unreadable  # the key is wrong, or the object
+                    raise kind(f"cannot decrypt {self}/{name}: {error}") from error
 
     def read(self, name: str) -> bytes:
         """Return the decrypted contents of a small object. Raise Missing or BackupError if it cannot be read."""
-        with anonymous_file() as file:
-            self.download(name, file)
-            if file.stat().st_size > READ_BYTES_MAX:
-                raise BackupError(f"{self}/{name} is damaged: it is too large")
-            with self.content(name, file) as stream:
-                return stream.read()
+        content = bytearray()
+        with self.content(name) as stream:
+            while piece := stream.read(1 << 16):
+                content += piece
+                if len(content) > READ_BYTES_MAX:
+                    raise Unreadable(f"{self}/{name} is damaged: it is too large")
+        return bytes(content)
 
     def items(self, folder: str) -> list[Item]:
         """List the objects under `folder` recursively, sorted by name. Raise BackupError on failure."""
@@ -329,3 +397,7 @@ class EncryptingTarget:
     def remove(self, names: Sequence[str]) -> None:
         """Delete objects in the given order, ignoring missing ones. Raise BackupError on failure."""
         self._target.remove(names)
+
+    def require_deletion(self) -> None:
+        """Raise BackupError if the target forbids deletion, so that the caller reads nothing back in vain."""
+        self.remove(["events/none"])

@@ -2,13 +2,16 @@
 
     boreal-backup.json                              marks the target as a backup and identifies the cluster
     events/FIRST-LAST-TIME-BEFORE-AFTER-BYTES.zst   a segment: the events at positions FIRST to LAST
-    files/SHA256-BEGUN                              a file of a storage view, which any number of manifests name
+    events/FIRST-…-BYTES.zst.NUMBER-of-COUNT        one chunk of a segment whose only event is too large for an object
+    checks/WRITTEN                                  the result of the latest scrub (`deploy.server.backup.checks`)
+    files/SHA256-BEGUN                              a file of a storage view or a chunk of one, which manifests name
     bases/POSITION-TIME-BEGUN/manifest-BYTES        a base snapshot: the manifest of all tables at POSITION
     ranges/BEGUN-PART/manifest-BYTES                one part of a base snapshot by range
     ranges/BEGUN/OLDEST-POSITION-TIME-COUNT         the list of those parts, at positions from OLDEST to POSITION
 
 These names end with a checksum (`EncryptingTarget.put_checked`). Objects of format 1 have no checksum, BYTES, COUNT or
-compression, and their files are next to each manifest. One backup may have both formats.
+compression, and their files are next to each manifest. One backup may have both formats. Release 0.2.0 ignores chunks
+of segments, and so takes their event to be missing.
 
 TIME is the commit timestamp of the last event. BEFORE and AFTER are the shortened hash chain values before the first
 event and after the last. A name thus determines a segment's contents, two objects with the same name are identical, and
@@ -20,7 +23,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import UTC, datetime
 from itertools import accumulate
 from typing import NamedTuple
@@ -34,10 +37,12 @@ EVENTS = "events"
 BASES = "bases"
 RANGES = "ranges"
 FILES = "files"
+CHECKS = "checks"
 MANIFEST = "manifest"
 COMPRESSED = ".zst"
 _HASH_DIGITS = 16
-_SEGMENT = re.compile(r"(\d+)-(\d+)-(\d+)-(\w*)-(\w*)(?:-(\d+)\.zst)?")
+_SEGMENT = re.compile(r"(\d+)-(\d+)-(\d+)-(\w*)-(\w*)(?:-(\d+)\.zst(?:\.(\d+)-of-(\d+))?)?")
+_CHUNK = re.compile(r".*\.zst\.(\d+)-of-(\d+)")
 
 
 class Segment(NamedTuple):
@@ -47,6 +52,7 @@ class Segment(NamedTuple):
         commit_ts: Commit timestamp of the last event, in microseconds.
         before, after: Hash chain value before the first event and after the last, shortened by `short_hash`.
         byte_count: The size before compression.
+        chunks: The objects that hold it, if there are several. `name` is the first.
     """
 
     first: int
@@ -56,6 +62,12 @@ class Segment(NamedTuple):
     after: str
     name: str = ""
     byte_count: int = 0
+    chunks: tuple[str, ...] = ()
+
+    @property
+    def objects(self) -> tuple[str, ...]:
+        """Return the names of its objects, in order."""
+        return self.chunks or (self.name,)
 
 
 class Base(NamedTuple):
@@ -97,12 +109,23 @@ class Listing(NamedTuple):
     Attributes:
         remains: Objects of incomplete base snapshots, which are still being written or were interrupted.
         files: The files that manifests share.
+        spare: An entry for each object with events that no segment uses: a damaged one, a chunk of an incomplete
+            segment, or a second copy of a chunk.
+        damaged_bases: The base snapshots that are left out of `bases` because they are damaged.
     """
 
     segments: list[Segment]
     bases: list[Base]
     remains: list[Item] = []
     files: list[Item] = []
+    spare: list[Segment] = []
+    damaged_bases: list[Base] = []
+
+    @property
+    def end(self) -> Segment | None:
+        """Return the newest segment that was ever complete, even if it is damaged now. None if there is none."""
+        finished = [each for each in self.spare if chunk_of(each.name)[0] == chunk_of(each.name)[1]]
+        return max([*self.segments, *finished], key=lambda segment: segment.last, default=None)
 
 
 def short_hash(value: bytes) -> str:
@@ -114,6 +137,17 @@ def segment_stem(segment: Segment) -> str:
     """Return the object name for a segment, up to its checksum."""
     numbers = f"{segment.first:016d}-{segment.last:016d}-{segment.commit_ts:016d}"
     return f"{EVENTS}/{numbers}-{segment.before}-{segment.after}-{segment.byte_count}{COMPRESSED}"
+
+
+def chunk_stem(segment: Segment, number: int, count: int) -> str:
+    """Return the object name for a chunk of a segment, up to its checksum. The numbers start at 1."""
+    return f"{segment_stem(segment)}.{number:05d}-of-{count:05d}"
+
+
+def chunk_of(name: str) -> tuple[int, int]:
+    """Return the (number, count) in the name of a segment's chunk, or (1, 1) for any other object."""
+    found = _CHUNK.fullmatch(stem_of(name))
+    return (int(found[1]), int(found[2])) if found else (1, 1)
 
 
 def listed_bytes(name: str) -> int:
@@ -142,15 +176,25 @@ def begun_ns(name: str) -> int:
     return int(number) if number.isdecimal() else 1 << 63
 
 
-def read_listing(items: Iterable[Item]) -> Listing:
-    """Classify objects by name into segments and base snapshots, ignoring unrelated objects."""
-    segments, shared = [], []
+def read_listing(items: Iterable[Item], damaged: Collection[str] = ()) -> Listing:
+    """Classify objects by name into segments and base snapshots, ignoring unrelated objects.
+
+    Args:
+        damaged: Objects that must not be used. A base snapshot is damaged if one of its manifests is among them.
+    """
+    segments, chunks, spare, shared = [], [], [], []
     files: dict[str, list[Item]] = {}
     for item in paced(items):
         kind, _, rest = item.name.partition("/")
         if kind == EVENTS and (parts := _SEGMENT.fullmatch(stem_of(rest))):
             first, last, commit_ts, size = map(int, (*parts.group(1, 2, 3), parts[6] or item.byte_count))
-            segments.append(Segment(first, last, commit_ts, parts[4], parts[5], item.name, size))
+            segment = Segment(first, last, commit_ts, parts[4], parts[5], item.name, size)
+            if item.name in damaged:
+                spare.append(segment)
+            elif parts[7]:
+                chunks.append(segment)
+            else:
+                segments.append(segment)
         elif kind == FILES:
             shared.append(item)
         elif kind in (BASES, RANGES):
@@ -163,7 +207,25 @@ def read_listing(items: Iterable[Item]) -> Listing:
             remains += found
         else:
             bases.append(base)
-    return Listing(sorted(segments), sorted(bases), remains, shared)
+
+    joined = _join_chunks(chunks)
+    used = {name for segment in joined for name in segment.chunks}
+    spare += [chunk for chunk in chunks if chunk.name not in used]
+    lost = sorted([base for base in bases if any(item.name in damaged for item in files[base.folder])])
+    return Listing(sorted(segments + joined), sorted(set(bases) - set(lost)), remains, shared, spare, lost)
+
+
+def _join_chunks(chunks: list[Segment]) -> list[Segment]:
+    """Return the segments that have all their chunks. Of two copies of a chunk, every reader chooses the same."""
+    groups: dict[tuple[Segment, int], dict[int, str]] = {}
+    for chunk in sorted(chunks):
+        number, count = chunk_of(chunk.name)
+        groups.setdefault((chunk._replace(name=""), count), {})[number] = chunk.name
+    return [
+        segment._replace(name=names[1], chunks=tuple(names.values()))
+        for (segment, count), names in groups.items()
+        if len(names) == count and list(names) == list(range(1, count + 1))
+    ]
 
 
 def _base_in(folder: str, items: list[Item]) -> Base | None:
@@ -198,6 +260,11 @@ def chain_to(segments: Sequence[Segment], position: int) -> list[Segment]:
             return chain[::-1]
         chain.append(best)
         position = best.first - 1
+
+
+def covers(segments: Sequence[Segment], first: int, last: int) -> bool:
+    """Check whether the segments have all events from `first` to `last`."""
+    return first > last or any(each.first <= first for each in chain_to(segments, last)[:1])
 
 
 def gaps(segments: Sequence[Segment]) -> list[tuple[int, int]]:

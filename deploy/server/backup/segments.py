@@ -3,18 +3,22 @@
 The format has CRCs and the hash chain, so each file can be verified on its own. It is one Zstandard frame of:
 
     header: position, timestamp, chain hash and LSN before the first event │ records …
+
+An event that is too large for one object is alone in its segment, whose bytes are then the same on every member. They
+are cut into chunks before compression, so that any writer can add the chunks that an interrupted one has not written.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import BinaryIO
 
 import msgspec
 
+from deploy.server.backup.encryption import SUFFIX, EncryptingTarget, stem_of, stream_of
 from deploy.server.backup.journal_reader import JournalReader, RecordBoundary
-from deploy.server.backup.listing import COMPRESSED, Segment, short_hash
-from deploy.server.backup.target import BackupError
+from deploy.server.backup.listing import COMPRESSED, Segment, chunk_stem, segment_stem, short_hash
+from deploy.server.backup.target import CHUNK_OBJECT_BYTES, OBJECT_BYTES_MAX, READ_BYTES, BackupError
 from journal.errors import CorruptData
 from journal.event import chain_hash
 from journal.log.compression import load_zstd
@@ -22,8 +26,8 @@ from journal.log.event_records import KIND_EVENTS, KIND_HEADER, OPEN_KINDS, bodi
 from journal.log.event_segments import FORMAT_VERSION, SegmentHeader, decode_header
 from journal.log.segment import OVERHEAD_BYTES, Record, encode_record, read_stream
 
-BYTES_MAX = 64 << 20
-"""A segment ends with the first event that brings it to this size."""
+BYTES_MAX = OBJECT_BYTES_MAX
+"""A segment ends before the event that would bring it over this size, unless that is its first."""
 
 _NUMBER = 0
 """Segment number written to every backup segment. It seeds the record checksums."""
@@ -35,7 +39,7 @@ def next_segment(
     """Determine the next backup segment from the complete events after `begin`.
 
     Args:
-        through: Last position to include. None means all available events, up to `BYTES_MAX`.
+        through: End with the record that has this position. None means all available events, up to `BYTES_MAX`.
 
     Returns:
         (segment, point just after it), or None if no complete event follows `begin`.
@@ -47,10 +51,12 @@ def next_segment(
     end, byte_count, end_bytes = begin, len(_header(begin)), 0
     for found in reader.read(begin):
         byte_count += OVERHEAD_BYTES + len(found.record.payload)
+        if byte_count > BYTES_MAX and end is not begin:
+            break
         if not found.is_whole:
             continue
         end, end_bytes = found.place, byte_count
-        if end.position == through or (through is None and end_bytes >= BYTES_MAX):
+        if through is not None and end.position >= through:
             break
     if end.position == begin.position:
         return None
@@ -60,8 +66,54 @@ def next_segment(
     return segment, end
 
 
+def put_segment(
+    target: EncryptingTarget, segment: Segment, content: Iterator[bytes], stored: Collection[str] = ()
+) -> Segment:
+    """Write a segment as one object or as chunks, read it back, and return it with their names.
+
+    Args:
+        content: From `segment_bytes`, whose errors propagate.
+        stored: Objects of the target that are not known to be damaged. Chunks among them are not written again.
+
+    Raises:
+        BackupError: The target cannot be written.
+    """
+    if segment.byte_count <= BYTES_MAX:
+        return segment._replace(name=target.put_checked(segment_stem(segment), target.suffix, compressed(content)))
+
+    count = -(-segment.byte_count // CHUNK_OBJECT_BYTES)
+    stems = [chunk_stem(segment, number, count) for number in range(1, count + 1)]
+    known = {stem_of(name): name for name in sorted(stored) if name.endswith(SUFFIX) == bool(target.recipients)}
+    names, stream = [], stream_of(content)
+    for stem, following in zip(stems, [*stems[1:], ""], strict=True):
+        pieces, name = _take(stream, CHUNK_OBJECT_BYTES), known.get(stem)
+        # A writer reads a chunk back before it writes the next, so only the last of a run may never have been read.
+        if name is not None and (following in known or target.is_intact(name)):
+            for _ in pieces:
+                pass
+        else:
+            name = target.put_checked(stem, target.suffix, compressed(pieces))
+        names.append(name)
+    assert not stream.read(1), "the segment is larger than its name says"
+    return segment._replace(name=names[0], chunks=tuple(names))
+
+
+def _take(stream: BinaryIO, byte_count: int) -> Iterator[bytes]:
+    while byte_count and (piece := stream.read(min(byte_count, READ_BYTES))):
+        byte_count -= len(piece)
+        yield piece
+
+
+def compressed(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield one Zstandard frame of these bytes."""
+    compressor = load_zstd().ZstdCompressor(level=1)
+    for piece in pieces:
+        yield compressor.compress(piece)
+    yield compressor.flush()
+
+
 def segment_bytes(reader: JournalReader, begin: RecordBoundary, end: RecordBoundary) -> Iterator[bytes]:
-    """Yield the bytes of the backup segment that holds the events from `begin` to `end`, one record at a time.
+    """Yield the uncompressed bytes of the backup segment with the events from `begin` to `end`, one record at a time.
 
     `next_segment` has already read these events. The journal is read a second time, so that a segment of any size can
     be encrypted without a plaintext file.
@@ -71,12 +123,10 @@ def segment_bytes(reader: JournalReader, begin: RecordBoundary, end: RecordBound
         Removed: The journal no longer retains these events.
         BackupError: The node rewrote the tail of its journal after a crash. The caller should retry.
     """
-    compressor = load_zstd().ZstdCompressor(level=1)
-    yield compressor.compress(_header(begin))
+    yield _header(begin)
     for record, place, is_whole in reader.read(begin):
-        yield compressor.compress(encode_record(_NUMBER, record.kind, 0, 0, record.term, record.payload))
+        yield encode_record(_NUMBER, record.kind, 0, 0, record.term, record.payload)
         if is_whole and place.hash == end.hash:
-            yield compressor.flush()
             return
     raise BackupError(f"the journal changed before position {end.position} while it was read")
 

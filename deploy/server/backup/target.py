@@ -2,17 +2,22 @@
 
 Both store whole objects by name. An object is written atomically, even if the writing process is killed, and is never
 modified afterward. The rest of this package relies on nothing else.
+
+A transfer may take any time while it makes progress. A download that stalls continues where it stopped. The client of
+the object store does not report the progress of an upload, so its time limit follows the link's measured rate.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import re
 import shutil
+import tempfile
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import Generator, Iterator, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -22,16 +27,30 @@ import msgspec
 from deploy.server import confinement
 from deploy.server.backup.status_file import without_secrets
 from journal import system
+from journal.disk_files import DISK_FULL
 from journal.durable_files import fsync_directory
-from journal.errors import BorealError
+from journal.errors import BorealError, CorruptData
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
 
 RETRY_SECONDS = 30
 """How long to retry a request that the object store does not answer."""
+STALL_SECONDS = 30.0
+"""How long a request may make no progress."""
+ATTEMPTS_MAX = 3
+"""How often a transfer is begun without making progress."""
 UPLOADS_MAX = 4
-"""Maximum number of 5 MB upload parts held in memory at a time."""
+PART_BYTES = 5 << 20
+"""A larger object is uploaded in parts of this size, of which `UPLOADS_MAX` are in memory at a time."""
+FIRST_BYTES_PER_SECOND = 200_000.0
+"""The upload rate that is assumed until one has been measured."""
+BYTES_PER_SECOND_MIN = 500.0
+READ_BYTES = 256 << 10
+OBJECT_BYTES_MAX = 64 << 20
+"""The most that one object holds, before compression and encryption. Release 0.2.0 wrote objects of any size."""
+CHUNK_OBJECT_BYTES = 16 << 20
+"""A larger event or file is stored as *chunks*, which are objects of this size."""
 _UNFINISHED = ".unfinished-"
 _ABANDONED_SECONDS = 600.0
 
@@ -42,7 +61,19 @@ class BackupError(BorealError):
     sqlstate = "58030"
 
 
-class Missing(BackupError):
+class Unreadable(BackupError):
+    """An object cannot be read or decrypted. Another path through the backup may avoid the objects in `names`."""
+
+    names: tuple[str, ...] = ()
+
+
+class DamagedObject(CorruptData):
+    """An object has other contents than were written. Another path through the backup may avoid those in `names`."""
+
+    names: tuple[str, ...] = ()
+
+
+class Missing(Unreadable):
     """The backup object does not exist. A running backup may have merged it into another object."""
 
 
@@ -83,7 +114,11 @@ class Target(Protocol):
         ...
 
     def get(self, name: str, file: Path) -> None:
-        """Download an object into `file`. Raise Missing if it does not exist, or BackupError on other failures."""
+        """Download an object into `file`. Raise like `stream`, or BackupError if the file cannot be written."""
+        ...
+
+    def stream(self, name: str) -> Generator[bytes]:
+        """Yield an object's bytes, about `READ_BYTES` at a time. Raise Missing, or Unreadable on other failures."""
         ...
 
     def items(self, folder: str) -> list[Item]:
@@ -110,6 +145,44 @@ def open_target(address: str, *, is_archive: bool = False) -> Target:
     return BucketTarget(address)
 
 
+@contextlib.contextmanager
+def temporary_file(folder: Path | None) -> Iterator[Path]:
+    """Create a file for one object: in `folder` if that has ample room, and otherwise in memory.
+
+    A full disk must not stop the archive, because only the archive lets the journal shrink. The broker accepts no
+    file in memory, so a confined process uses its data directory, and the system's as a last resort.
+
+    Raises:
+        BackupError: There is no room for the file. The message names the folder.
+    """
+    if folder is None and confinement.current:
+        folder = Path(confinement.current.directory) / "data"
+    with contextlib.ExitStack() as stack:
+        file, place = None, str(folder)
+        with contextlib.suppress(OSError):  # the folder may be read-only, locked or not yet created
+            if folder is not None and shutil.disk_usage(folder).free > 2 * OBJECT_BYTES_MAX:
+                file = stack.enter_context(system.anonymous_file(folder))
+        if file is None and confinement.current:
+            file, place = stack.enter_context(system.anonymous_file()), tempfile.gettempdir()
+        elif file is None:
+            file, place = stack.enter_context(system.memory_file()), "memory"
+        try:
+            yield file
+        except OSError as error:
+            if error.errno not in DISK_FULL:
+                raise
+            raise BackupError(f"cannot write a temporary file in {place}: {error.strerror}") from error
+
+
+def _download(target: Target, name: str, file: Path) -> None:
+    try:
+        with file.open("wb") as copy, contextlib.closing(target.stream(name)) as pieces:
+            copy.writelines(pieces)
+    except OSError as error:
+        folder = os.path.dirname(os.path.realpath(file))
+        raise BackupError(f"cannot copy {target}/{name} into {folder}: {error.strerror or error}") from error
+
+
 class DirectoryTarget:
     """A backup target in a directory, which may be on a network file system."""
 
@@ -128,10 +201,12 @@ class DirectoryTarget:
             for folder in reversed(Path(name).parents):
                 if not (self._path / folder).exists():
                     (self._path / folder).mkdir(0o700, exist_ok=True)
+                    self._give_to_owner(self._path / folder)
                     fsync_directory((self._path / folder).parent)
             try:
                 unfinished.touch(0o600)
                 shutil.copyfile(file, unfinished)
+                self._give_to_owner(unfinished)
                 with unfinished.open("rb") as copied:
                     system.fsync(copied.fileno())
                 unfinished.rename(target)
@@ -141,13 +216,23 @@ class DirectoryTarget:
         except OSError as error:
             raise BackupError(f"cannot write {target}: {error.strerror or error}") from error
 
+    def _give_to_owner(self, path: Path) -> None:
+        """Keep what root adds, such as the result of a verification, readable for the node that owns the target."""
+        if os.geteuid() == 0 and (owner := self._path.stat()).st_uid != path.lstat().st_uid:
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
     def get(self, name: str, file: Path) -> None:
+        _download(self, name, file)
+
+    def stream(self, name: str) -> Generator[bytes]:
         try:
-            shutil.copyfile(self._path / name, file)
+            with (self._path / name).open("rb") as stored:
+                while piece := stored.read(READ_BYTES):
+                    yield piece
         except FileNotFoundError as error:
             raise Missing(f"{self._path / name} is missing") from error
         except OSError as error:
-            raise BackupError(f"cannot read {self._path / name}: {error.strerror or error}") from error
+            raise Unreadable(f"cannot read {self._path / name}: {error.strerror or error}") from error
 
     def items(self, folder: str) -> list[Item]:
         found = []
@@ -198,17 +283,14 @@ class BucketTarget:
         self._address = address
         try:
             import obstore
-            from obstore.store import from_url
         except ImportError as error:
             raise BackupError(f"{address} requires the extra boreal-db[backup], which is not installed") from error
         self._obstore = obstore
-        endpoint = os.environ.get("AWS_ENDPOINT_URL", os.environ.get("AWS_ENDPOINT", ""))
+        self._url = url
+        self._bytes_per_second = FIRST_BYTES_PER_SECOND
+        self._clients: dict[float, ObjectStore] = {}
         try:
-            self._store: ObjectStore = from_url(
-                url,
-                client_options={"allow_http": endpoint.startswith("http://")},
-                retry_config={"retry_timeout": timedelta(seconds=RETRY_SECONDS)},
-            )
+            self._store = self._client(STALL_SECONDS)
         except (obstore.exceptions.BaseError, ValueError) as error:
             if "No CA certificates" in str(error):  # the client needs them even for http://
                 raise BackupError(f"{address}: this host has no CA certificates: install ca-certificates") from error
@@ -220,21 +302,66 @@ class BucketTarget:
     def __str__(self) -> str:
         return self._address
 
+    def _client(self, seconds: float) -> ObjectStore:
+        """Return a client that waits at least this long for the start of a response, and for each further byte."""
+        from obstore.store import from_url
+
+        seconds = STALL_SECONDS * 2 ** max(0, math.ceil(math.log2(seconds / STALL_SECONDS)))  # so that there are few
+        if seconds not in self._clients:
+            endpoint = os.environ.get("AWS_ENDPOINT_URL", os.environ.get("AWS_ENDPOINT", ""))
+            self._clients[seconds] = from_url(
+                self._url,
+                client_options={
+                    "allow_http": endpoint.startswith("http://"),
+                    "read_timeout": timedelta(seconds=seconds),
+                    "timeout": timedelta(days=365),  # the limit for a whole request cannot be turned off
+                },
+                retry_config={"retry_timeout": timedelta(seconds=RETRY_SECONDS)},
+            )
+        return self._clients[seconds]
+
     def put(self, name: str, file: Path) -> None:
-        try:
-            self._obstore.put(self._store, name, file, max_concurrency=UPLOADS_MAX)
-        except (self._obstore.exceptions.BaseError, OSError) as error:
-            raise BackupError(f"cannot write {self._address}/{name}: {_first_line(error)}") from error
+        byte_count = file.stat().st_size
+        sent_at_once = max(1, min(byte_count, UPLOADS_MAX * PART_BYTES))
+        for attempt in range(1, ATTEMPTS_MAX + 1):
+            began, seconds_max = time.monotonic(), max(STALL_SECONDS, sent_at_once / self._bytes_per_second)
+            try:
+                store = self._client(seconds_max)
+                self._obstore.put(store, name, file, chunk_size=PART_BYTES, max_concurrency=UPLOADS_MAX)
+                break
+            except (self._obstore.exceptions.BaseError, OSError) as error:
+                seconds = time.monotonic() - began
+                has_timed_out = seconds >= seconds_max
+                if has_timed_out and attempt > 1:  # the first time, a stall is more likely than a slower link
+                    self._bytes_per_second = max(BYTES_PER_SECOND_MIN, sent_at_once / seconds / 4)
+                if not has_timed_out or attempt == ATTEMPTS_MAX:
+                    raise BackupError(f"cannot write {self._address}/{name}: {_first_line(error)}") from error
+
+        # The next upload may be four times as slow. A small one says only that the link is at least this fast.
+        measured = max(BYTES_PER_SECOND_MIN, byte_count / max(time.monotonic() - began, 1e-3) / 4)
+        self._bytes_per_second = measured if byte_count >= PART_BYTES else max(measured, self._bytes_per_second)
 
     def get(self, name: str, file: Path) -> None:
-        try:
-            with file.open("wb") as copy:
-                for chunk in self._obstore.get(self._store, name).stream():
-                    copy.write(chunk)
-        except FileNotFoundError as error:
-            raise Missing(f"{self._address}/{name} is missing") from error
-        except (self._obstore.exceptions.BaseError, OSError) as error:
-            raise BackupError(f"cannot read {self._address}/{name}: {_first_line(error)}") from error
+        _download(self, name, file)
+
+    def stream(self, name: str) -> Generator[bytes]:
+        offset, size, failures = 0, 1, 0
+        while offset < size:
+            began = time.monotonic()
+            try:
+                response = self._obstore.get(self._store, name, options={"range": {"offset": offset}} if offset else {})
+                size = response.meta["size"]
+                for piece in response.stream(READ_BYTES):
+                    offset, failures = offset + len(piece), 0
+                    yield bytes(piece)
+                return
+            except FileNotFoundError as error:
+                raise Missing(f"{self._address}/{name} is missing") from error
+            except (self._obstore.exceptions.BaseError, OSError) as error:
+                failures += 1
+                is_refused = not offset and time.monotonic() - began < STALL_SECONDS  # the client has retried that
+                if is_refused or failures == ATTEMPTS_MAX:
+                    raise Unreadable(f"cannot read {self._address}/{name}: {_first_line(error)}") from error
 
     def items(self, folder: str) -> list[Item]:
         try:
@@ -256,7 +383,6 @@ class BucketTarget:
 class BrokeredTarget:
     """A target of an isolated cluster: without a token, its archive. Only `boreal serve` has the credentials."""
 
-    SECONDS_MAX = 3600.0
     NAMES_MAX = 100
 
     def __init__(self, address: str, token: str) -> None:
@@ -274,6 +400,13 @@ class BrokeredTarget:
         with file.open("wb") as opened:
             self._call("get_object", name, opened.fileno())
 
+    def stream(self, name: str) -> Generator[bytes]:
+        with temporary_file(None) as file:
+            self.get(name, file)
+            with file.open("rb") as copy:
+                while piece := copy.read(READ_BYTES):
+                    yield piece
+
     def items(self, folder: str) -> list[Item]:
         return msgspec.json.decode(self._call("list_objects", folder), type=list[Item])
 
@@ -283,11 +416,12 @@ class BrokeredTarget:
 
     def _call(self, operation: str, argument: object, file: int | None = None) -> msgspec.Raw:
         try:
-            with confinement.calling(operation, self._token, argument, file=file, seconds_max=self.SECONDS_MAX) as done:
+            # The broker ends a transfer that stalls, and a slow one may take any time.
+            with confinement.calling(operation, self._token, argument, file=file, seconds_max=None) as done:
                 return done
         except OSError as error:
-            is_missing = isinstance(error, confinement.Refusal) and error.kind == Missing.__name__
-            raise (Missing if is_missing else BackupError)(str(error)) from error
+            kind = error.kind if isinstance(error, confinement.Refusal) else ""
+            raise {each.__name__: each for each in (Missing, Unreadable)}.get(kind, BackupError)(str(error)) from error
 
 
 def _first_line(error: Exception) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TypeVar
 
 from deploy.server.backup.target import BackupError
@@ -12,6 +12,7 @@ from deploy.server.backup.target import BackupError
 STEP_SECONDS = 0.0005
 PAUSE_SECONDS = 0.001
 Element = TypeVar("Element")
+Result = TypeVar("Result")
 
 
 class PacedThread(threading.Thread):
@@ -20,6 +21,18 @@ class PacedThread(threading.Thread):
     def __init__(self, work: Callable[[], None], stopped: threading.Event) -> None:
         super().__init__(target=work, name="archive", daemon=True)  # a silent bucket must not keep the process alive
         self.stopped = stopped
+
+
+def finish(steps: Generator[None, None, Result]) -> Result:
+    """Run work that yields between its steps, like `paced`, and return its result."""
+    results: list[Result] = []
+
+    def run() -> Iterator[None]:
+        results.append((yield from steps))
+
+    for _ in paced(run()):
+        pass
+    return results[0]
 
 
 def paced(elements: Iterable[Element]) -> Iterator[Element]:
