@@ -230,6 +230,14 @@ class StorageNode:
         """Return the view from which to read a key, preferring a current one, or None if no view has the key."""
         return self._routes[bisect_right(self._edges, key)]
 
+    def current_view(self, key: bytes) -> StorageView | None:
+        """Return the narrowest view in the live feed that has a key, or None."""
+        return self._covering(Bounds(key, key + b"\0"))
+
+    def unused_path(self) -> Path:
+        """Return a place for a checkpoint on the disk of the views. The next start deletes what is left there."""
+        return self._files.unused(".new")
+
     def hold_snapshot(self, owner: Hashable, snapshot: int | None) -> None:
         """Keep what `snapshot` sees from being archived or deleted, in place of the owner's last one. None releases."""
         if snapshot is None:

@@ -1,6 +1,7 @@
 """Takes a host's backups: on a schedule, on request, after an erasure, and before a deletion.
 
 The member on the host in charge uploads its own commits while this module allows it (`deploy.server.backup.archiver`).
+Each storage node needs the same permission from its own host, to upload its ranges when that member asks it to.
 A command completes that backup, and reports the error, soon after the member has failed or has stopped too early.
 
 A cluster without a commit since its last backup is not woken, unless its folder in the target has changed. The records
@@ -55,7 +56,7 @@ CLUSTERS_PER_POLL = 2000
 LISTING_SECONDS_MAX = 0.25
 RETRY_SECONDS = 5.0
 UPLOAD_SECONDS = 60.0
-"""How long a member may upload after the host has last confirmed that the target is the right one."""
+"""How long a node may upload after the host has last confirmed that the target is the right one."""
 LAG_RETRY_SECONDS = 30.0
 _KIND = "backup"
 _INCOMPLETE = "the cluster was deleted without a last backup, so its last commits may be missing"
@@ -165,6 +166,7 @@ class Backups:
         self._errors: dict[str, str] = {}
         self._jobs: dict[str, _Job] = {}
         self._watched: dict[str, Cluster] = {}  # the members in charge that have run since their last check
+        self._storage_nodes: list[Cluster] = []
         self._refused: set[str] = set()
 
     @property
@@ -192,6 +194,7 @@ class Backups:
                 requested.update(each.journal_key for each in usable if each.awaits_backup)
                 if not (settings.backup_target or settings.fleet_host or requested):
                     return
+                self._storage_nodes = [each for each in self._store.all() if each.is_storage_node]
                 wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
                 records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}
                 for known in (self.latest, self._errors, self._watched, erasures, checked_at):
@@ -221,7 +224,8 @@ class Backups:
     async def _allow_uploads(self) -> None:
         until: dict[str, float] = {}
         while True:
-            now, records = time.monotonic(), {each.identifier: each for each in self._watched.values()}
+            now = time.monotonic()
+            records = {each.identifier: each for each in (*self._watched.values(), *self._storage_nodes)}
             until = {name: end for name, end in until.items() if end > now}
             running = [each for each in records.values() if self._supervisor.is_running(each.identifier)]
             due = [each for each in running if until.get(each.identifier, 0) < now + UPLOAD_SECONDS / 2]

@@ -173,7 +173,7 @@ class _Call:
         isolation, cluster = self._broker.isolation, self._cluster
         address = isolation.backup_targets.get(token) if token else self._broker.archive_of(cluster.backup_folder)
         if not address:
-            raise PermissionError("only a scheduled backup or the uploading member may use the backup target")
+            raise PermissionError("only a scheduled backup or an uploading node may use the backup target")
         # A restore that could write would have `get_object` decrypt any object for it.
         if writes and not (token in isolation.writing_tokens if token else cluster.identifier in isolation.uploaders):
             raise PermissionError("this process may not write to the backup target")

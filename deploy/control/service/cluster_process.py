@@ -487,7 +487,7 @@ class _ClusterProcess:
                 case StreamOrders() | Grant():
                     self._streams.receive(message)
                 case Upload() if self._node.config.archive.archive.endswith(f"/{message.folder}"):
-                    self._node.uploads_until = time.monotonic() + message.seconds
+                    self._node.allow_uploads(message.seconds)
                 case Limits() if self.quotas is not None:
                     self.quotas.apply(message)
                 case Reload() if self._has_started:

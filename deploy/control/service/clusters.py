@@ -284,6 +284,11 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         return self.placement or self.identifier
 
     @property
+    def is_storage_node(self) -> bool:
+        """Check whether this is a fleet's record of a storage node."""
+        return self.membership is not None and self.membership.role == "storage"
+
+    @property
     def backup_folder(self) -> str:
         """Return its folder in `backup_target`. Joining a fleet, or a restore with it, makes it another database."""
         return f"fleet/{self.membership.journal}" if self.membership is not None else self.identifier

@@ -184,11 +184,16 @@ class Position(msgspec.Struct):
 
 
 class RangeLocation(msgspec.Struct):
-    """The keys from `low` up to `high`, and the storage nodes that serve them."""
+    """The keys from `low` up to `high`, and the storage nodes that serve them.
+
+    Attributes:
+        near_count: How many of the replicas, which come first, are in the member's region.
+    """
 
     low: bytes
     high: bytes
     replicas: list[Peer]
+    near_count: int = 0
 
 
 class RangeLocations(msgspec.Struct):

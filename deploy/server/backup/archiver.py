@@ -74,7 +74,7 @@ class BaseKeeper:
 
     def _work(self, other: BackupWriter) -> None:
         def count_range() -> None:
-            self.progress = f"taking a base snapshot: {writer.copied_range_count} ranges are done"
+            self.progress = f"taking a base snapshot: {writer.range_progress}"
 
         try:
             writer = BackupWriter(other.target, other.directory)  # which refuses the archive of another database

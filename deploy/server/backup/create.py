@@ -3,8 +3,8 @@
     journal ──new events──▶ a segment ──▶ eight small segments are merged into a larger one ──▶ …
     tables  ──checkpoint, once the segments after the last base snapshot outgrow it──▶ a base snapshot
 
-A member without tables lends a checkpoint of the system keys. The ranges are then copied from the storage nodes, one at
-a time and each at a position of its own (`deploy.server.backup.parts`).
+A member without tables lends a checkpoint of the system keys. The storage nodes then upload the ranges, each at a
+position of its own (`deploy.server.backup.range_uploads`).
 
 Progress is recorded in the target, so the next backup process, on any member, continues where the target ends. A
 segment is deleted only when another one contains all its events, and a base snapshot counts only once its manifest,
@@ -56,10 +56,11 @@ from deploy.server.backup.listing import (
     short_hash,
     superfluous,
 )
-from deploy.server.backup.manifests import FileUploader, list_manifests, remove_incomplete
-from deploy.server.backup.parts import Part, list_of
+from deploy.server.backup.manifests import FileUploader, list_manifests, put_manifest, remove_incomplete
+from deploy.server.backup.parts import Part, in_key_order, list_of
 from deploy.server.backup.planning import RestorePoint, plan
-from deploy.server.backup.range_copies import copy_range, locate, scratch_directory
+from deploy.server.backup.range_copies import locate
+from deploy.server.backup.range_uploads import RangeUploads
 from deploy.server.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.server.backup.target import BackupError, Item, Missing, OtherHistory, OtherRecipients, Removed, Unreachable
 from deploy.server.backup.threads import paced
@@ -70,7 +71,7 @@ from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
-from storage.ranges.range_map import END_KEY, FIRST_KEY
+from storage.ranges.range_map import FIRST_KEY
 from storage.view import Frontier, StorageView
 
 logger = logging.getLogger(__name__)
@@ -114,7 +115,7 @@ class BackupWriter:
         is_passive: It only observes a target that another member writes to.
         is_readable: The target is not encrypted, or has its key wrapped by a KMS.
         base_after_ns: A base snapshot is due unless one was begun after this Unix time.
-        copied_range_count: The progress of a base snapshot by range.
+        range_progress: The progress of a base snapshot by range.
         has_written: It has written a segment since it last listed the target.
 
     Raises:
@@ -123,7 +124,7 @@ class BackupWriter:
 
     def __init__(self, target: EncryptingTarget, directory: Path, *, is_passive: bool = False) -> None:
         self.is_passive = is_passive
-        self.base_after_ns = self.copied_range_count = 0
+        self.base_after_ns, self.range_progress = 0, ""
         self._given_recipients = target.recipients
         self._intact: set[str] = set()
         self._confirmed: Segment | None = None
@@ -136,7 +137,7 @@ class BackupWriter:
         self._place: RecordBoundary | None = None  # at or just before the end of the target
         self._is_known = True  # whether a running node confirmed that the target belongs to this database
         self._agree_on_database()
-        mark = _decode_mark(target)
+        mark = decode_mark(target)
         self._database, self._timelines = mark.database, mark.timelines
         self._require_timeline()
         if mark.format != FORMAT and not is_passive:  # older releases would overlook the new objects
@@ -190,7 +191,7 @@ class BackupWriter:
                 known.
             OtherHistory: The target has been replaced.
         """
-        target, mark = self.target, _decode_mark(self.target)
+        target, mark = self.target, decode_mark(self.target)
         if (mark.database, mark.timelines) != (self._database, self._timelines):
             raise OtherHistory(f"{target} has been replaced with the backup of another database")
         if mark.recipients and self._given_recipients not in ((), mark.recipients):
@@ -513,7 +514,8 @@ class BackupWriter:
         Args:
             between: Called after each range. Unless another thread does so, it should back up the new events, which a
                 restore needs and the journal may soon remove.
-            notes: The file in which the finished parts are noted, one on each line.
+            notes: The file in which the finished parts are noted. Each line is a list, which release 0.2.0 cannot
+                read: it would take the parts to be in key order.
 
         Raises:
             ControlError: No node is running in the directory, or the node is a witness.
@@ -551,41 +553,35 @@ class BackupWriter:
         first = chain_to(self.listing.segments, self.newest.last)[0].first if self.newest else 1
         with suppress(msgspec.DecodeError):  # a crash has cut the last line
             for line in notes.read().splitlines():
-                base = (part := msgspec.json.decode(line, type=Part)).base
-                if (
-                    base.manifest not in stored
-                    or begun_ns(group_of(base.manifest)) <= after_ns
-                    or base.position < first - 1
-                ):
-                    break
-                parts.append(part)
-        return parts
+                parts += msgspec.json.decode(line, type=list[Part])
+        if not parts or begun_ns(group_of(parts[0].base.manifest)) <= after_ns or parts[0].base.position < first - 1:
+            return []
+        return [part for part in parts if part.base.manifest in stored] if parts[0].base.manifest in stored else []
 
     def _put_ranges(
         self, files: FileUploader, parts: list[Part], between: Callable[[], object], notes: BinaryIO | None
     ) -> Base:
         """Add the remaining ranges to `parts`, which has the system keys, and complete the base snapshot."""
         oldest, folder = parts[0].base.position, group_of(parts[0].base.manifest)
-        encode_lines = msgspec.json.Encoder().encode_lines
         if notes:
             notes.truncate(0)
-            notes.write(encode_lines(parts))
-        with scratch_directory(self.directory) as scratch:
-            path = scratch / "range"
-            while (low := parts[-1].high) < END_KEY:
-                with closing(copy_range(self.directory, low, path, oldest)) as view:
-                    high, frontier = view.bounds.high, view.frontier
-                parts.append(Part(low, high, self._put_files(files, path, frontier, folder)))
+            notes.write(msgspec.json.encode(parts) + b"\n")
+        uploads = RangeUploads(self.target, self.directory, files, parts, self._check_target)
+        with closing(uploads.run()) as uploaded:
+            for part in uploaded:
+                parts.append(part)
                 if notes:
-                    notes.write(encode_lines(parts[-1:]))
-                self.copied_range_count = len(parts) - 1
+                    notes.write(msgspec.json.encode([part]) + b"\n")
+                self.range_progress = uploads.progress
                 between()
-        stored = set(remove_incomplete(self.target, folder))
+        parts, stored = in_key_order(parts), set(remove_incomplete(self.target, folder))
         if not all(part.base.manifest in stored for part in parts):
             raise BackupError(f"parts of {self.target}/{folder} were deleted while it was written")
         position, commit_ts = max([part.base for part in parts])[:2]
         stem = f"{folder}/{oldest:016d}-{position:016d}-{commit_ts:016d}-{len(stored)}"
-        manifest = self.target.put_checked(stem, self.target.suffix, [msgspec.json.encode(list_of(parts))])
+        manifest = self.target.put_checked(
+            stem, self.target.suffix, [msgspec.json.encode(list_of(parts))]
+        )
         byte_count = sum([part.base.byte_count for part in parts])
         return self._add_base(Base(position, commit_ts, folder, manifest, byte_count, position - oldest))
 
@@ -593,9 +589,12 @@ class BackupWriter:
         """Write the files of a closed storage view and their manifest: a whole base snapshot, or a part of one."""
         position, commit_ts, _ = frontier
         folder = f"{part_of}-{time.time_ns():019d}" if part_of else base_folder(position, commit_ts, time.time_ns())
+        self._check_target()
+        return Base(position, commit_ts, folder, *put_manifest(self.target, folder, files.put_files(path)))
+
+    def _check_target(self) -> None:
         self._require_timeline()
         self._agree_on_recipients(())
-        return Base(position, commit_ts, folder, *files.put_view(path, folder))
 
 
 def read_through(path: Path, bounds: Bounds) -> Frontier:
@@ -640,7 +639,7 @@ def read_mark(target: EncryptingTarget) -> Mark | None:
         return None
     if MARK not in [item.name for item in items]:
         raise BackupError(f"{target} holds {items[0].name} but is not a Boreal backup ({MARK} is missing)")
-    return _decode_mark(target)
+    return decode_mark(target)
 
 
 def require_mark(target: EncryptingTarget) -> Mark:
@@ -656,7 +655,8 @@ def _put_mark(target: EncryptingTarget, mark: Mark) -> None:
     target.put(MARK, [msgspec.json.format(msgspec.json.encode(mark.with_checksum()))])
 
 
-def _decode_mark(target: EncryptingTarget) -> Mark:
+def decode_mark(target: EncryptingTarget) -> Mark:
+    """Read the marker without listing the target. Raise BackupError if it is missing or damaged."""
     try:
         mark = msgspec.json.decode(target.read(MARK), type=Mark)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -67,13 +67,11 @@ class FileUploader:
         self._target = target
         self._known = {item.name.partition("-")[0]: item.name for item in target.items(FILES)}
 
-    def put_view(self, path: Path, folder: str) -> tuple[str, int]:
-        """Store a closed storage view. Return the name of its manifest in `folder`, and the size of its files."""
-        files = [self._put(file) for file in paced(sorted(path.iterdir()))]
-        byte_count, content = sum([file.byte_count for file in files]), msgspec.json.encode(manifest_of(files))
-        return self._target.put_checked(f"{folder}/{MANIFEST}-{byte_count}", "", [content]), byte_count
+    def put_files(self, path: Path, now_ns: int | None = None) -> list[BaseFile]:
+        """Store the files of a closed storage view. New ones are named with a Unix time, by default the present."""
+        return [self._put(file, now_ns or time.time_ns()) for file in paced(sorted(path.iterdir()))]
 
-    def _put(self, file: Path) -> BaseFile:
+    def _put(self, file: Path, now_ns: int) -> BaseFile:
         target = self._target
         with file.open("rb") as opened:
             digest = hashlib.file_digest(opened, "sha256").hexdigest()
@@ -81,8 +79,24 @@ class FileUploader:
             if name is None or name.endswith(SUFFIX) != bool(target.recipients) or not target.is_intact(name):
                 opened.seek(0)
                 chunks = paced(iter(partial(opened.read, CHUNK_BYTES), b""))
-                name = self._known[stem] = target.put_checked(f"{stem}-{time.time_ns():019d}", target.suffix, chunks)
+                name = self._known[stem] = target.put_checked(f"{stem}-{now_ns:019d}", target.suffix, chunks)
         return BaseFile(file.name, file.stat().st_size, digest, name)
+
+
+def put_manifest(target: EncryptingTarget, folder: str, files: list[BaseFile]) -> tuple[str, int]:
+    """Store the manifest of files that the target has. Return its name in `folder`, and the size of the files."""
+    byte_count, content = sum([file.byte_count for file in files]), msgspec.json.encode(manifest_of(files))
+    return target.put_checked(f"{folder}/{MANIFEST}-{byte_count}", "", [content]), byte_count
+
+
+def stored_sizes(target: EncryptingTarget) -> dict[str, int]:
+    """Return the sizes of the target's shared files, by name."""
+    return {item.name: item.byte_count for item in target.items(FILES)}
+
+
+def has_files(sizes: dict[str, int], files: list[BaseFile]) -> bool:
+    """Check whether `stored_sizes` shows all files of a storage view, none of them truncated."""
+    return bool(files) and all(sizes.get(file.object_name, -1) >= file.byte_count for file in files)
 
 
 def list_manifests(target: EncryptingTarget, prefix: str = "") -> list[str]:
@@ -107,9 +121,9 @@ def _read_all(target: EncryptingTarget, names: list[str]) -> Iterator[tuple[str,
 def remove_incomplete(target: EncryptingTarget, prefix: str = "") -> list[str]:
     """Delete the manifests that are damaged, or whose files are missing or truncated. Return the others."""
     names, kept = list_manifests(target, prefix), []  # before the files, which are written first
-    sizes = {item.name: item.byte_count for item in target.items(FILES)}
+    sizes = stored_sizes(target)
     for name, files in _read_all(target, names):
-        if files and all(sizes.get(file.object_name, -1) >= file.byte_count for file in files):
+        if has_files(sizes, files):
             kept.append(name)
         else:
             logger.warning("deleting %s/%s, which is damaged or has lost files", target, name)

@@ -14,6 +14,7 @@ from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import Base
 from journal.errors import CorruptData
 from storage.encoding.bounds import Bounds
+from storage.ranges.range_map import END_KEY
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -34,6 +35,14 @@ class PartList(msgspec.Struct):
 
     parts: list[Part]
     sha256: str
+
+
+def in_key_order(parts: list[Part]) -> list[Part]:
+    """Sort the parts of a complete base snapshot."""
+    ordered = sorted(parts, key=lambda part: part.low)
+    assert [part.low for part in ordered] == [b"", *[part.high for part in ordered[:-1]]], "parts overlap or lack keys"
+    assert ordered[-1].high >= END_KEY, "the parts lack the last keys"
+    return ordered
 
 
 def list_of(parts: list[Part]) -> PartList:

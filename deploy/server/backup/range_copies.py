@@ -12,7 +12,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_locations
@@ -29,13 +29,15 @@ from storage.comparison import contents
 from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import range_name
 from storage.ranges.transfer import fetch_range
-from storage.view import StorageView
+from storage.view import Frontier, StorageView
 
 logger = logging.getLogger(__name__)
 
 COPY_SECONDS_MAX = 120.0
 """How long to go on trying the replicas of a range after the first round has failed."""
 RETRY_SECONDS = 0.5
+STALL_SECONDS = 120.0
+"""A copy or an upload of a range is given up when it has made no progress for this long."""
 
 
 @contextmanager
@@ -76,17 +78,35 @@ def copy_replica(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Pa
     return view
 
 
-async def _fetch(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Path) -> None:
+def endpoint_of(locations: RangeLocations) -> Endpoint:
+    """Return an endpoint that has the member's name and certificate."""
     tls = peer_contexts(*locations.tls_files) if locations.tls_files is not None else (None, None)
-    endpoint = Endpoint(real_environment(), locations.cluster, locations.name, locations.region, *tls)
+    return Endpoint(real_environment(), locations.cluster, locations.name, locations.region, *tls)
+
+
+async def _fetch(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Path) -> None:
+    endpoint, received_bytes = endpoint_of(locations), 0
     try:
-        await fetch_range(await endpoint.connect(peer), bounds, path)
+        fetching = asyncio.ensure_future(fetch_range(await endpoint.connect(peer), bounds, path))
+        while (await asyncio.wait([fetching], timeout=STALL_SECONDS))[1]:
+            before, received_bytes = received_bytes, _size_bytes(path)
+            if received_bytes == before:
+                fetching.cancel()
+                raise TimeoutError(f"it has sent nothing for {STALL_SECONDS:g} s")
+        fetching.result()
     finally:
         await endpoint.close()
 
 
-def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> StorageView:
+def _size_bytes(folder: Path) -> int:
+    return sum([file.stat().st_size for file in folder.glob("*")])
+
+
+def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> tuple[bytes, Frontier]:
     """Copy the range of a key from any replica, like `copy_replica`. It may be split or moved in the meantime.
+
+    Returns:
+        The end of the keys of the closed storage view at `path`, and its frontier.
 
     Raises:
         BackupError: No replica could be copied. The message has the reason for each.
@@ -98,7 +118,8 @@ def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> St
         failures = []
         for peer in paced(found.replicas):
             try:
-                return copy_replica(locations, peer, Bounds(key, found.high), path, position_min)
+                with closing(copy_replica(locations, peer, Bounds(key, found.high), path, position_min)) as view:
+                    return view.bounds.high, view.frontier
             except (BorealError, OSError) as error:
                 failures.append(f"{peer.name}: {error}")
                 logger.info("could not copy the range %s from %s", range_name(key), failures[-1])

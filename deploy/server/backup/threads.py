@@ -15,11 +15,16 @@ Element = TypeVar("Element")
 
 
 class PacedThread(threading.Thread):
-    """A thread whose `paced` loops pause often, and raise BackupError once `stopped` is set."""
+    """A thread whose `paced` loops pause often, and raise BackupError once `stopped` is set.
+
+    Attributes:
+        stepped_at: The monotonic time of its latest pause, which shows that it makes progress.
+    """
 
     def __init__(self, work: Callable[[], None], stopped: threading.Event) -> None:
         super().__init__(target=work, name="archive", daemon=True)  # a silent bucket must not keep the process alive
         self.stopped = stopped
+        self.stepped_at = time.monotonic()
 
 
 def paced(elements: Iterable[Element]) -> Iterator[Element]:
@@ -33,5 +38,6 @@ def paced(elements: Iterable[Element]) -> Iterator[Element]:
         if time.monotonic() > pause_at:
             if thread.stopped.wait(PAUSE_SECONDS):
                 raise BackupError("the node is stopping")
-            pause_at = time.monotonic() + STEP_SECONDS
+            thread.stepped_at = time.monotonic()
+            pause_at = thread.stepped_at + STEP_SECONDS
         yield element

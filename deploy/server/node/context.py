@@ -8,6 +8,7 @@ import gc
 import importlib
 import logging
 import ssl
+import time
 from collections.abc import Callable, Coroutine, Iterator
 from functools import cached_property
 from pathlib import Path
@@ -43,6 +44,7 @@ class NodeContext:
         stopped_at, applied_by: See `ReplicaSettings`.
         needs_leader: Set by `Node.hasten_election`, possibly before the replica exists.
         archiver: None unless the node is a member with an archive, and no witness.
+        uploads_until: For a node of `boreal serve`, the monotonic time until which it may write to its archive.
     """
 
     def __init__(
@@ -65,8 +67,14 @@ class NodeContext:
         self.applied_by: AppliedBy = ()
         self.needs_leader = asyncio.Event()
         self.archiver: Archiver | None = None
+        self.uploads_until = 0.0
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
+
+    @property
+    def may_upload(self) -> bool:
+        """Check whether the node's host, if it has one, allows it to write to its archive now."""
+        return not self.hosted_as or time.monotonic() < self.uploads_until
 
     @cached_property
     def disk(self) -> DiskSpace:

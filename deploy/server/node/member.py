@@ -239,7 +239,9 @@ class Member(JournalPart):
         for each in found.ranges:
             nodes = [found.nodes[one.node] for one in each.replicas if one.state == "serving"]
             nodes.sort(key=lambda node: node.region != config.node.region)
-            ranges.append(RangeLocation(each.low, each.high, [Peer(node.name, node.host, node.port) for node in nodes]))
+            peers = [Peer(node.name, node.host, node.port) for node in nodes]
+            near_count = sum([node.region == config.node.region for node in nodes])
+            ranges.append(RangeLocation(each.low, each.high, peers, near_count))
         ca, certificate, key = map(abspath, config.node.peer_files)
         files = (ca, certificate, key) if self.context.peer_tls[0] is not None else None
         return RangeLocations(config.node.peer_cluster, config.node.name, config.node.region, files, ranges)

@@ -130,7 +130,6 @@ class Node:
         local_gateways: The node's local gateways, or None if it has none or has not got that far.
         http_port: The HTTP port, once started.
         http: None until the first HTTP connection.
-        uploads_until: For a node of `boreal serve`, the monotonic time until which it writes to its archive.
     """
 
     journal: JournalPart
@@ -167,7 +166,6 @@ class Node:
         self.sql: SqlPart | None = None
         self.local_gateways: LocalGateways | None = None
         self.http_port = 0
-        self.uploads_until = 0.0
         self.http: NodeHttpServer | None = None
         self.loop_waiting = LoopLagMonitor()
         self.history = MetricHistory()
@@ -326,9 +324,13 @@ class Node:
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
 
+    def allow_uploads(self, seconds: float) -> None:
+        """Let a node of `boreal serve` write to its archive for this long from now."""
+        self._context.uploads_until = time.monotonic() + seconds
+
     def _is_uploader(self) -> bool:
         if self._context.hosted_as:
-            return time.monotonic() < self.uploads_until
+            return self._context.may_upload
         return self.replica.is_leader or self._draining  # the next leader may be stopping too
 
     def _prepare_local_gateways_directory(self) -> None:

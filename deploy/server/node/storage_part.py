@@ -53,6 +53,11 @@ class StoragePart(Client):
         self.oldest_snapshot = self.storage.oldest_snapshot
         self.reads = ReadServer(self.endpoint, self.storage)
         context.closing.callback(self.reads.close)
+        if config.archive.archive:
+            from deploy.server.node.range_uploader import RangeUploader  # other nodes start sooner without it
+
+            uploader = RangeUploader(self.endpoint, self.storage, config, lambda: context.may_upload)
+            context.closing.push_async_callback(uploader.close)
         await self.storage.start()
 
     async def join(self) -> None:

@@ -31,6 +31,7 @@ from deploy.server.backup.rebuild import rebuild_view
 from deploy.server.backup.restore import restore
 from deploy.server.backup.segments import next_segment
 from deploy.server.backup.target import BackupError, Unreachable
+from deploy.server.backup.upload_requests import Refused, UploadChannels, UploadRequest
 from deploy.server.data.verify import verify_directory, verify_storage_node
 from journal.configuration import Peer
 from journal.errors import CorruptData
@@ -107,6 +108,10 @@ class Cluster:
         patch.setattr(range_copies, "fetch_range_locations", self.locations)
         patch.setattr(range_copies, "_fetch", self.fetch)
         patch.setattr(range_copies, "RETRY_SECONDS", 0)
+        patch.setattr(UploadChannels, "_call", self.refuse)
+
+    async def refuse(self, peer: Peer, request: UploadRequest) -> Refused:
+        return Refused("it has no archive", cannot_upload=True)
 
     @contextmanager
     def borrow_checkpoint(self, directory: Path, *, oldest: bool = False) -> Iterator[Path]:
