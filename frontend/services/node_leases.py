@@ -91,6 +91,11 @@ def _key(number: int) -> bytes:
     return _PREFIX + number.to_bytes(4, "big")
 
 
+def is_lease_key(key: bytes) -> bool:
+    """Check whether a key is that of a lease, which no restored database needs."""
+    return key.startswith(_PREFIX)
+
+
 def _read(view: StorageView, number: int) -> tuple[LeaseRow, int]:
     """Return the row of a number and its commit timestamp (µs), which is 0 if it is new or a restore deleted it."""
     found = view.store.get_version(_key(number), view.snapshot)

@@ -75,7 +75,7 @@ def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
         yield Path(f"/proc/self/fd/{file.fileno()}")
 
 
-@contextlib.contextmanager
+@contextmanager
 def memory_file() -> Iterator[Path]:
     """Create a temporary file that needs no file system."""
     with os.fdopen(os.memfd_create("boreal"), "rb") as file:

@@ -63,7 +63,7 @@ def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
         yield Path(file.name)
 
 
-@contextlib.contextmanager
+@contextmanager
 def memory_file() -> Iterator[Path]:
     """Create a file in the system's temporary directory, because macOS has no files in memory."""
     with anonymous_file() as file:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import secrets
 import time
@@ -34,6 +35,8 @@ from deploy.control.service.tables import Table, Tables
 from deploy.server.backup.encryption import SUFFIX, EncryptingTarget, parse_identities
 from deploy.server.backup.target import BackupError, Item, open_target
 from deploy.server.certificates import derive_secret
+
+logger = logging.getLogger(__name__)
 
 FOLDER = "fleet/state"
 LIST_SECONDS_MAX = 60.0
@@ -234,7 +237,10 @@ class StateBackup:
         def put() -> list[Item]:
             target = EncryptingTarget(open_target(settings.backup_target), recipients)
             target.put(name, [zlib.compress(msgspec.msgpack.encode(saved), 1)])
-            target.remove([item.name for item in items if item.name < name])
+            try:
+                target.remove([item.name for item in items if item.name < name])
+            except BackupError as error:  # a restore reads only the newest
+                logger.warning("could not delete the fleet's earlier states: %s", error)
             return target.items(FOLDER)
 
         self._written = rows[-1].version, files, await asyncio.wrap_future(self._threads.submit(put))

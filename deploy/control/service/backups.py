@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from deploy.control.service.audit import record_action
 from deploy.control.service.background_commands import (
     CHECK_SECONDS_MAX,
+    CommandFailed,
     Outcome,
     data_option,
     read_outcome,
@@ -39,6 +40,8 @@ from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.tables import Changes, Tables
 from deploy.control.service.wake_file import ARCHIVE_LAG_NAME, read_erasure, read_position
 from deploy.server.admin.api import await_commits, commit_nothing
+from deploy.server.backup import scrub
+from deploy.server.backup.checks import read_check
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import reaches_by_range, read_listing
 from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read_contents
@@ -164,10 +167,13 @@ class Backups:
         self._scope = scope
         self._threads = ThreadPoolExecutor(2 * JOBS_MAX + 1)  # a silent bucket must not block the threads that save
         self._errors: dict[str, str] = {}
+        self._warnings: dict[tuple[str, str], str] = {}  # by cluster and command
+        self._damaged: dict[str, frozenset[str]] = {}
         self._jobs: dict[str, _Job] = {}
         self._watched: dict[str, Cluster] = {}  # the members in charge that have run since their last check
         self._storage_nodes: list[Cluster] = []
         self._refused: set[str] = set()
+        self._removal_pause_seconds = RETRY_SECONDS
 
     @property
     def failure_count(self) -> int:
@@ -179,7 +185,8 @@ class Backups:
         """Return why backups have failed or are late, by the keys of `latest`."""
         late_at = time.time() - 2 * self._settings.backup_seconds - CHECK_SECONDS_MAX
         errors = {key: "it is overdue" for key, each in self.latest.items() if each.current_at < late_at}
-        return errors | self._errors
+        warnings = {key: message for (key, _), message in self._warnings.items() if key in self.latest}
+        return warnings | errors | self._errors
 
     async def run(self) -> None:
         """Work until the task is canceled. A plain service without a target only ends the work that is left."""
@@ -197,9 +204,10 @@ class Backups:
                 self._storage_nodes = [each for each in self._store.all() if each.is_storage_node]
                 wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
                 records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}
-                for known in (self.latest, self._errors, self._watched, erasures, checked_at):
+                for known in (self.latest, self._errors, self._watched, self._damaged, erasures, checked_at):
                     for key in known.keys() - records.keys():
                         del known[key]
+                self._warnings = {each: message for each, message in self._warnings.items() if each[0] in records}
                 due_at = now - min(settings.backup_seconds / 10, CHECK_SECONDS_MAX)
                 pause_seconds = POLL_SECONDS * max(1, len(usable) / CLUSTERS_PER_POLL)
                 for key in sorted(records, key=lambda each: checked_at.get(each, due_at)):
@@ -273,7 +281,12 @@ class Backups:
         except Exception as error:
             is_bug = not isinstance(error, BorealError | OSError)
             logger.warning("could not update the backups of %s: %s", key or "deleted clusters", error, exc_info=is_bug)
-            await asyncio.sleep(RETRY_SECONDS)
+            await asyncio.sleep(RETRY_SECONDS if key else self._removal_pause_seconds)
+            if not key:  # the target may forbid deletion for good
+                self._removal_pause_seconds = min(2 * self._removal_pause_seconds, CHECK_SECONDS_MAX)
+        else:
+            if not key:
+                self._removal_pause_seconds = RETRY_SECONDS
         finally:
             del self._jobs[key]
 
@@ -308,8 +321,37 @@ class Backups:
             await run_command(store, record, "backup", "take", address, *options, target=address)
         if expires and settings.backup_keep_days:
             keep = f"--keep={settings.backup_keep_days}"
-            await run_command(store, record, "backup", "expire", address, keep, target=address)
+            await self._attempt(record, "expire", address, keep)
         return await self._in_folder(folder, read_contents)
+
+    async def _attempt(self, record: Cluster, command: str, address: str, *options: str) -> None:
+        """Run an optional command, whose failure is only a warning."""
+        try:
+            await run_command(self._store, record, "backup", command, address, *options, target=address)
+        except CommandFailed as error:
+            logger.warning("cluster %s: `boreal data backup %s` has failed: %s", record.identifier, command, error)
+            self._warnings[record.journal_key, command] = f"it is current, but `{command}` has failed: {error}"
+        else:
+            self._warnings.pop((record.journal_key, command), None)
+
+    async def _scrub(self, record: Cluster) -> bool:
+        """Read the cluster's own folder in full if that is due, without waking it. Return whether it needs a repair."""
+        folder, key = record.backup_folder, record.journal_key
+        check = await self._in_folder(folder, read_check)
+        if scrub.is_due(check.read_at or record.created_at):
+            await self._attempt(record, "scrub", self._address(folder))
+            check = await self._in_folder(folder, read_check)
+        known, self._damaged[key] = self._damaged.get(key, frozenset()), check.damaged
+        return not check.damaged <= known
+
+    async def _note_losses(self, record: Cluster) -> None:
+        """Warn of the damage that a backup has not repaired."""
+        key = record.journal_key
+        if self._damaged.get(key) or (key, "scrub") in self._warnings:
+            if losses := await self._in_folder(record.backup_folder, scrub.conclude):
+                self._warnings[key, "scrub"] = "; ".join(losses)
+            else:
+                self._warnings.pop((key, "scrub"), None)
 
     async def _take_scheduled(self, record: Cluster, *, is_forced: bool) -> str:
         """Bring the cluster's own folder up to date if that is due. Return the error, or ""."""
@@ -330,10 +372,13 @@ class Backups:
         try:
             await self._scope.require_target(self._scope.group(key))
             has_changed = await self._in_folder(folder, lambda target: prepare_rewrite(target, last.objects))
+            if last.objects.has_events and not (is_forced or has_changed):  # otherwise `take` scrubs
+                has_changed = await self._scrub(record)
             outcome = last
             if is_forced or has_changed or position is None or content != last.content:
                 objects = await self._take(record, folder, expires=position != 0)
                 outcome = Outcome(time.time(), "", now, content, erased_us, objects)
+            await self._note_losses(record)
             self.latest[key] = Backup(outcome.at, False, now)
             self._errors.pop(key, None)
         except (BorealError, OSError) as error:

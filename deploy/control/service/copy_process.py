@@ -20,12 +20,20 @@ import msgspec
 
 from deploy.control.service.clusters import CopyOrder, CopyResult, Failure, RangeSource
 from deploy.control.service.wake_file import read_erasure
-from deploy.server.admin.api import ControlError, await_commits, borrow_checkpoint, fetch_position, read_control_file
+from deploy.server.admin.api import (
+    ControlError,
+    await_commits,
+    borrow_checkpoint,
+    commit_nothing,
+    fetch_position,
+    read_control_file,
+)
 from deploy.server.backup.branch import create_branch
 from deploy.server.backup.create import BackupWriter, require_mark
 from deploy.server.backup.encryption import EncryptingTarget, parse_identities
-from deploy.server.backup.listing import RANGES, begun_ns, reaches_by_range, read_listing
-from deploy.server.backup.planning import RestorePoint, plan
+from deploy.server.backup.listing import RANGES, Listing, begun_ns, reaches_by_range, read_listing
+from deploy.server.backup.paths import try_paths
+from deploy.server.backup.planning import RestorePoint, plan_or_base
 from deploy.server.backup.restore import restore, restore_base_only
 from deploy.server.backup.shares import restore_member, restore_share
 from deploy.server.backup.target import BackupError, BeforeFirstEvent, DirectoryTarget, Unreachable, open_target
@@ -40,6 +48,7 @@ from journal.durable_files import fsync_directory
 from journal.errors import BorealError
 
 UPLOAD_SECONDS_MAX = 30
+LEASES_SECONDS = 3
 STALLED_SECONDS_MAX = 1800
 """A copy fails when it has waited this long for an archive in which no base snapshot has advanced."""
 
@@ -80,12 +89,17 @@ def _copy_backup(order: CopyOrder, config: Config) -> RangeSource | None:
         return None
     require_mark(saved)
     point = _await_upload(order, saved) if order.source_directory else RestorePoint()
-    planned = plan(read_listing(saved.items("")), point, is_recent=True, is_witness=False)
-    if order.allows_ranges and planned.base is not None and planned.base.is_by_range:
+
+    def restore_by_range(listing: Listing) -> RangeSource | None:
+        planned = plan_or_base(listing, point, is_recent=True, is_witness=False)
+        if not order.allows_ranges or planned.base is None or not planned.base.is_by_range:
+            return None
         position, range_count = restore_member(saved, config, planned, point)
-        return RangeSource(
-            position, planned.base.byte_count + sum(each.byte_count for each in planned.segments), range_count
-        )
+        byte_count = planned.base.byte_count + sum(each.byte_count for each in planned.segments)
+        return RangeSource(position, byte_count, range_count)
+
+    if (ranges := try_paths(saved, point, restore_by_range)) is not None:
+        return ranges
     if order.refusal:
         raise BackupError(order.refusal)
     restore(saved, config, point, is_recent=bool(order.source_directory), progress=lambda *_: None)
@@ -103,11 +117,13 @@ def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
         raise Unreachable("the source's history up to that time has been erased")
     # A cluster that has just been converted, restored or branched is still taking its first base snapshot by range.
     needs_base = order.timestamp_us is None and read_control_file(source).is_partial
-    for _ in range(UPLOAD_SECONDS_MAX):
+    for waited_seconds in range(UPLOAD_SECONDS_MAX):
         listing = read_listing(archive.items(""))
         newest = max(listing.segments, key=lambda each: each.last, default=None)
         if newest and newest.last >= position and (not needs_base or reaches_by_range(listing, newest.last)):
             return RestorePoint(commit_ts=min(order.timestamp_us or newest.commit_ts, newest.commit_ts))
+        if waited_seconds == LEASES_SECONDS and not (newest and newest.last >= position):
+            commit_nothing(source)  # the member defers an upload that would have only its gateways' leases
         time.sleep(1)
     lacks_base = newest is not None and newest.last >= position
     parts = [begun_ns(each.name) / 1e9 for each in archive.items(RANGES)] if lacks_base else []

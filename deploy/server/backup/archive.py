@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import NamedTuple
 
 from deploy.server.backup.encryption import EncryptingTarget
@@ -22,6 +23,7 @@ class ArchiveState(NamedTuple):
         current_at: The Unix time before which it has all commits, or else that of the node's start.
         error: Why the latest attempt has failed, or "".
         progress: How far a base snapshot is, or "".
+        warning: Why old objects could not be merged or deleted, or "". That does not affect the uploads.
     """
 
     first: int = 0
@@ -32,9 +34,11 @@ class ArchiveState(NamedTuple):
     current_at: float = 0.0
     error: str = ""
     progress: str = ""
+    warning: str = ""
 
 
 def open_archive(config: Config, *, decrypts: bool = True) -> EncryptingTarget:
     """Open a node's archive. Raise BackupError, or EncryptionError if it `decrypts` and the KMS refuses."""
     target = EncryptingTarget(open_target(config.archive.archive, is_archive=True), config.archive.archive_encrypt_to)
+    target.folder = Path(config.node.data_directory)
     return target.with_kms_keys() if decrypts else target

@@ -10,7 +10,10 @@ Progress is recorded in the target, so the next backup process, on any member, c
 segment is deleted only when another one contains all its events, and a base snapshot counts only once its manifest,
 which is written last, exists. The backup is therefore always usable, and a crash leaves nothing to repair.
 
-Every object is read back. A writer may be killed before that, so the next one reads the newest objects again.
+Every object is read back. A writer may be killed before that, so the next one reads the newest objects again. An object
+that is known to be damaged counts as missing, so the writer replaces it like any other loss.
+
+Merging and deleting (`BackupWriter.tidy`) are optional. They may fail for good, and may run in another thread.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import hashlib
 import itertools
 import logging
 import os
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
@@ -36,6 +40,7 @@ from deploy.server.admin.api import (
     keep_awake,
     read_control_file,
 )
+from deploy.server.backup.checks import Check, read_check
 from deploy.server.backup.encryption import KEYS, SUFFIX, EncryptingTarget
 from deploy.server.backup.journal_reader import BEHIND_SECONDS_MAX, JournalReader, RecordBoundary
 from deploy.server.backup.listing import (
@@ -44,15 +49,16 @@ from deploy.server.backup.listing import (
     MARK,
     RANGES,
     Base,
+    Listing,
     Segment,
     base_folder,
     begun_ns,
     chain_to,
+    covers,
     exact_time,
-    gaps,
     group_of,
+    lost_events,
     read_listing,
-    segment_stem,
     short_hash,
     superfluous,
 )
@@ -61,11 +67,22 @@ from deploy.server.backup.parts import Part, in_key_order, list_of
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.range_copies import locate
 from deploy.server.backup.range_uploads import RangeUploads
-from deploy.server.backup.segments import BYTES_MAX, next_segment, segment_bytes
-from deploy.server.backup.target import BackupError, Item, Missing, OtherHistory, OtherRecipients, Removed, Unreachable
+from deploy.server.backup.segments import BYTES_MAX, next_segment, put_segment, segment_bytes
+from deploy.server.backup.target import (
+    BackupError,
+    Item,
+    Missing,
+    NoPath,
+    OtherHistory,
+    OtherRecipients,
+    Removed,
+    Unreadable,
+)
 from deploy.server.backup.threads import paced
 from deploy.server.keys.directory import kms_key_of
-from journal.errors import CorruptData
+from frontend.services.node_leases import is_lease_key
+from journal.errors import BorealError, CorruptData
+from journal.event import decode_event
 from journal.log.event_records import bodies_of
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
@@ -84,6 +101,16 @@ RELIST_SECONDS = 60.0
 """Interval between listings of the target, which pick up objects written by other members."""
 BASE_BYTES_MIN = 64 << 20
 """Below this many bytes of new events, replaying them is as fast as copying a new base snapshot."""
+KEEP_SHARE = 0.25
+"""A database that changes gets a base snapshot this share of the retention period after the last, or nothing expires."""
+TIDY_RETRY_SECONDS = (10.0, 600.0)
+"""The (first, longest) pause after merging or deleting has failed."""
+OVERLAPS_MAX = 32
+"""How many of the newest replaced segments are compared with the journal. A target may be unable to delete any."""
+SECONDS_PER_1000_OBJECTS = 6
+"""A target with many segments is listed less often, by this much."""
+LEASES_US_MAX = 1_800_000_000
+"""How long the upload of events that only renew the gateways' leases is deferred."""
 
 
 class Mark(msgspec.Struct, forbid_unknown_fields=True):
@@ -117,6 +144,11 @@ class BackupWriter:
         base_after_ns: A base snapshot is due unless one was begun after this Unix time.
         range_progress: The progress of a base snapshot by range.
         has_written: It has written a segment since it last listed the target.
+        listing: The target's sound objects, without the segments that others replace.
+        check: The result of the target's latest scrub.
+        keep_seconds: The retention period, or 0 if nothing expires.
+        tidies_itself: Whether `advance` calls `tidy`. Otherwise another thread should.
+        warning: Why the latest `tidy` has failed, or "".
 
     Raises:
         BackupError: The target contains other data, or the directory has no journal.
@@ -126,11 +158,17 @@ class BackupWriter:
         self.is_passive = is_passive
         self.base_after_ns, self.range_progress = 0, ""
         self._given_recipients = target.recipients
-        self._intact: set[str] = set()
+        self.listing, self.check = Listing([], []), Check()
+        self.keep_seconds, self.tidies_itself, self.warning = 0.0, True, ""
+        self._lock = threading.Lock()  # for changes of `listing`, `_replaced` and `_places`
+        self._replaced: list[Segment] = []  # the segments that others contain, and `Listing.spare`
+        self._tidy_at, self._tidy_seconds = 0.0, TIDY_RETRY_SECONDS[0]
+        self._delete_at = 0.0
         self._confirmed: Segment | None = None
         self._is_partial = False
         self._gaps: list[tuple[int, int]] = []
         self.target = target
+        target.folder = directory
         self.directory = directory
         self._reader = JournalReader(directory)
         self._places: dict[int, RecordBoundary] = {}  # start of each segment written by this process
@@ -160,7 +198,11 @@ class BackupWriter:
             return
         database, self._is_partial = control.database, control.is_partial
         if mark is None:
-            _put_mark(self.target, Mark(FORMAT, database, self.target.recipients, self._reader.timelines()))
+            # The marker is complete from the start, because the target may forbid overwriting it.
+            recipients = self.target.recipients
+            if not recipients and (uri := kms_key_of(self.directory)):
+                recipients = (self.target.add_kms_key(uri),)
+            _put_mark(self.target, Mark(FORMAT, database, recipients, self._reader.timelines()))
         elif mark.database != database:
             raise OtherHistory(
                 f"{self.target} holds the backup of {mark.database!r}, but this database is {database!r}: it needs a "
@@ -228,34 +270,64 @@ class BackupWriter:
             BackupError: The target cannot be written or belongs to a different history.
             CorruptData: The journal is damaged.
         """
-        if time.monotonic() - self.listed_at > RELIST_SECONDS:
+        if self.is_listing_older(RELIST_SECONDS):
             self.refresh()
         count = 0
         place = self._begin()
         while place is not None and (found := next_segment(self._reader, place)) is not None:
             segment, end = found
             self._put(segment, place, end)
-            self._places[segment.first] = place
+            with self._lock:
+                self._places[segment.first] = place
             self._place = place = end
             count += segment.last - segment.first + 1
-            self._merge()
-            if segment.byte_count < BYTES_MAX:
+            if segment.byte_count < BYTES_MAX // 2 and not self._is_large_event_at(place):
                 break
         if place is not None:
             self.fill_gaps()
+        if self.tidies_itself:
+            self.tidy()
         return count
 
+    def _is_large_event_at(self, place: RecordBoundary) -> bool:
+        """Check whether an event with several parts follows, which may have ended the previous segment early."""
+        found = next(self._reader.read(place), None)
+        return found is not None and not found.is_whole
+
+    def has_only_leases(self, position: int) -> bool:
+        """Check whether the target lacks events, and may wait for them because they only renew the gateways' leases.
+
+        Args:
+            position: The journal's files must have been written at least this far.
+        """
+        newest, place, since_us = self.newest, self._place, 0
+        if newest is None or place is None or place.position > newest.last:
+            return False
+        if newest.last < self._reader.first_position() or any(
+            base.position > newest.last for base in self.listing.bases
+        ):
+            return False
+        for found in self._reader.read(place):
+            for _, body in bodies_of(str(self.directory), found.record):
+                if (event := decode_event(body, b"", b"")).position > newest.last:
+                    since_us = since_us or event.commit_ts
+                    is_lease = bool(event.writes) and all(is_lease_key(key) for key, _, _ in event.writes)
+                    if not is_lease or event.commit_ts - since_us > LEASES_US_MAX:
+                        return False
+            place = found.place
+        return bool(since_us) and place.position >= position
+
     def fill_gaps(self) -> None:
-        """Write again the events that the target has lost between two segments, if the journal still has them.
+        """Write again the events that the target has lost or damaged, as far as the journal still has them.
 
         The caller must have confirmed that both have the same history. Raises BackupError.
         """
         found, self._gaps = self._gaps, []
         for first, last in found:
             try:
-                if first >= self._reader.first_position():
+                first = max(first, self._reader.first_position())
+                if not covers(self.listing.segments, first, last):
                     self._put_through(self._reader.boundary_before(first), last)
-                    self._tidy()
                     logger.warning("%s lacked the events %d to %d, which were written again", self.target, first, last)
             except (Removed, CorruptData) as error:  # a base snapshot makes the later events restorable
                 logger.warning("%s lacks the events %d to %d: %s", self.target, first, last, error)
@@ -293,47 +365,56 @@ class BackupWriter:
 
     # ---- where to resume ---------------------------------------------------------------------------------------------
 
+    def is_listing_older(self, seconds: float) -> bool:
+        """Check whether the target was last listed this long ago, and long enough for the number of its segments."""
+        count = len(self.listing.segments) + len(self._replaced)
+        return time.monotonic() - self.listed_at > max(seconds, count // 1000 * SECONDS_PER_1000_OBJECTS)
+
     def refresh(self) -> None:
         """List the target again, and read back what its last writer may not have. Raises BackupError."""
-        target, damaged = self.target, set[str]()
+        target, earlier, excluded = self.target, set(self.listing.segments), set[str]()
+        self.check = read_check(target)
+        target.damaged |= self.check.damaged
         for attempt in itertools.count():  # each one excludes an object
             if attempt < LISTINGS_MAX:  # it may only have been merged into another
                 items = [item for folder in (EVENTS, BASES, RANGES) for item in target.items(folder)]
-            self.listing = read_listing([item for item in items if item.name not in damaged])
-            if not (found := self._find_damaged()):
+            listing = read_listing([item for item in items if item.name not in excluded], target.damaged)
+            if not (found := self._find_damaged(listing)):
                 break
-            damaged |= found
-        self._intact &= {item.name for item in items}
+            excluded |= found - target.damaged
+        target.intact &= {item.name for item in items}
+        with self._lock:
+            added = set(self.listing.segments) - earlier - set(listing.segments)  # by `tidy`, during the listing
+            self._replaced = list(listing.spare)
+            self._set_segments(listing, [*listing.segments, *added])
         self._agree_on_recipients(items)
         self._require_one_history()
         self.kms_keys = target.kms_keys() if kms_key_of(self.directory) else ()
         self.is_readable = bool(self.kms_keys) or not target.recipients
         self.listed_at, self.has_written = time.monotonic(), False
-        self._gaps = gaps(self.listing.segments)
-        if not self.is_passive:
-            self._tidy()
+        self._gaps = lost_events(self.listing)
+
+    def _set_segments(self, listing: Listing, segments: list[Segment]) -> None:
+        """Replace `listing`, with those of the segments that no other contains. The caller holds the lock."""
+        replaced = superfluous(segments)
+        self._replaced += replaced
+        self.listing = listing._replace(segments=sorted(set(segments) - set(replaced)))
 
     def _require_one_history(self) -> None:
         """Raise OtherHistory if overlapping segments show that a copy of the data directory writes here too."""
-        segments, first, place = self.listing.segments, self._reader.first_position(), None
-        ends = [each.last for each in superfluous(segments)]
-        for each in sorted(segments, key=lambda each: each.last) if ends else ():
+        first, place = self._reader.first_position(), None
+        overlaps = sorted(set(self._replaced) - set(self.listing.spare), key=lambda each: each.last)[-OVERLAPS_MAX:]
+        ends = [each.last for each in overlaps]
+        for each in sorted([*self.listing.segments, *overlaps], key=lambda each: each.last):
             if each.last >= first and any(each.first <= end <= each.last for end in ends):
                 self._has_end_of(each, place := self._reader.boundary_before(each.last + 1, place))
 
-    def _find_damaged(self) -> set[str]:
-        """Check the newest objects, and the segments that replace others. Delete those that can be written again."""
-        segments, first = self.listing.segments, self._reader.first_position()
-        ends = [each.last for each in (self.newest, *superfluous(segments)) if each is not None]
-        names = {
-            each.name: each.first >= first for each in segments if any(each.first <= end <= each.last for end in ends)
-        }
-        names |= {base.manifest: True for base in self.listing.bases[-1:]}
-        damaged = {name for name in names.keys() - self._intact if not self.target.is_intact(name)}
-        self._intact |= names.keys() - damaged
-        if not self.is_passive:
-            self.target.remove([name for name in damaged if names[name]])
-        return damaged
+    def _find_damaged(self, listing: Listing) -> set[str]:
+        """Return those of the newest objects that are damaged or missing. Only a segment's last chunk is unchecked."""
+        last = max([each.last for each in listing.segments], default=0)
+        names = {each.objects[-1] for each in listing.segments if each.last == last}
+        names |= {base.manifest for base in listing.bases[-1:]}
+        return {name for name in names - self.target.intact if not self.target.is_intact(name)}
 
     def confirm_history(self) -> bool:
         """Return False while the target is ahead of the journal. Raise OtherHistory if they have different events."""
@@ -397,61 +478,109 @@ class BackupWriter:
     def _put(self, segment: Segment, begin: RecordBoundary, end: RecordBoundary) -> None:
         self._require_timeline()
         self._agree_on_recipients(())  # another member may have enabled encryption, or the target may be gone
-        target = self.target
+        stored = [each.name for each in self.listing.spare if each.name not in self.target.damaged]
         try:
-            name = target.put_checked(segment_stem(segment), target.suffix, segment_bytes(self._reader, begin, end))
+            segment = put_segment(self.target, segment, segment_bytes(self._reader, begin, end), stored)
         except Missing:  # another writer may have replaced it already
             self.refresh()
-            if not any(each.first <= segment.first and segment.last <= each.last for each in self.listing.segments):
+            if not covers(self.listing.segments, segment.first, segment.last):
                 raise
             return
-        self._intact.add(name)
         self.has_written = True
-        segment = segment._replace(name=name)
-        self.listing.segments[:] = [each for each in self.listing.segments if each.name != segment.name] + [segment]
+        with self._lock:
+            # The segment may have the name of an earlier one, or use its chunks.
+            self._replaced = [each for each in self._replaced if each.name not in segment.objects]
+            self._set_segments(self.listing, list({*self.listing.segments, segment}))
 
-    # ---- merging segments --------------------------------------------------------------------------------------------
+    # ---- merging and deleting segments -------------------------------------------------------------------------------
+
+    @property
+    def needs_tidying(self) -> bool:
+        """Check whether `tidy` may have work to do now."""
+        now = time.monotonic()
+        return now >= self._tidy_at and bool(self._mergeable() or (self._replaced and now >= self._delete_at))
+
+    def tidy(self) -> None:
+        """Merge small segments, and delete those that others replace. A failure only sets `warning`."""
+        if not self.needs_tidying:
+            return
+        try:
+            self._merge()
+        except (BorealError, OSError) as error:
+            self._tidy_at = self._fail_tidying(f"could not merge small segments: {error}")
+            return
+        # Merging goes on without deletion, because a restore then still reads few objects.
+        if time.monotonic() >= self._delete_at:
+            try:
+                self._delete_replaced()
+                self.warning, self._tidy_seconds = "", TIDY_RETRY_SECONDS[0]
+            except (BorealError, OSError) as error:
+                self._delete_at = self._fail_tidying(f"could not delete old objects: {error}")
+
+    def _fail_tidying(self, message: str) -> float:
+        """Note a failure, and return the monotonic time of the next attempt."""
+        if not self.warning:
+            logger.warning("%s; new commits are still backed up", message)
+        seconds = self._tidy_seconds
+        self.warning, self._tidy_seconds = message, min(2 * seconds, TIDY_RETRY_SECONDS[1])
+        return time.monotonic() + seconds
+
+    def _mergeable(self) -> list[Segment]:
+        """Return `mergeable` after the newest base snapshot, so that the segments before it can expire."""
+        after = max([base.oldest for base in self.listing.bases], default=0)
+        return mergeable([segment for segment in self.listing.segments if segment.first > after])
 
     def _merge(self) -> None:
         """Replace runs of small segments with one larger segment, reread from the journal if it still has them."""
-        while run := mergeable(self.listing.segments):
+        while run := self._mergeable():
             first, last = run[0].first, run[-1].last
             try:
                 place = self._places.get(first) or self._reader.boundary_before(first)
                 if place.position != first - 1 or short_hash(place.hash) != run[0].before:
                     return  # another member started this segment at a different record boundary
                 found = next_segment(self._reader, place, through=last)
+                if found is None or found[0].last != last:
+                    return
+                self._put(found[0], place, found[1])
             except Removed:
                 return
-            if found is None or found[0].last != last:
-                return
-            self._put(found[0], place, found[1])
-            self._tidy()
+
+    def _delete_replaced(self) -> None:
+        """Delete the objects whose events are in segments that this process has read back."""
+        with self._lock:
+            segments, replaced = self.listing.segments, list(self._replaced)
+            known = {segment.first for segment in segments}
+            self._places = {first: place for first, place in self._places.items() if first in known}
+        target, used = self.target, {name for segment in segments for name in segment.objects}
+        for old in replaced:
+            others = [each for each in segments if each.first <= old.last and old.first <= each.last]
+            if not covers(others, old.first, old.last):
+                continue
+            if unread := {name for each in others for name in each.objects} - target.intact:
+                target.require_deletion()
+                if not all(map(target.is_intact, sorted(unread))):
+                    self.listed_at = -RELIST_SECONDS  # the next listing brings the older segments back into use
+                    return
+            target.remove([name for name in old.objects[::-1] if name not in used])
+        with self._lock:
+            done = set(replaced)
+            self._replaced = [each for each in self._replaced if each not in done]
 
     def supersede_older_segments(self) -> list[Segment]:
         """Return the segments that begin before the journal does, after writing their other events to new segments."""
         self.refresh()
         place = self._reader.boundary_before(self._reader.first_position())
-        older = [segment for segment in self.listing.segments if segment.first <= place.position]
+        older = [segment for segment in (*self.listing.segments, *self._replaced) if segment.first <= place.position]
         self._put_through(place, max([segment.last for segment in older], default=0))
         return older
 
     def _put_through(self, place: RecordBoundary, last: int) -> None:
         while place.position < last:
-            found = next_segment(self._reader, place)
+            found = next_segment(self._reader, place, last)
             if found is None:
                 raise BackupError(f"the journal of {self.directory} has not reached position {last}")
             self._put(found[0], place, found[1])
             place = found[1]
-
-    def _tidy(self) -> None:
-        """Delete segments that are contained in others, including those left by an interrupted backup."""
-        segments = self.listing.segments
-        gone = set(superfluous(segments))
-        self.target.remove([segment.name for segment in gone])
-        segments[:] = [segment for segment in segments if segment not in gone]
-        known = {segment.first for segment in segments}
-        self._places = {first: place for first, place in self._places.items() if first in known}
 
     # ---- base snapshots ----------------------------------------------------------------------------------------------
 
@@ -459,9 +588,9 @@ class BackupWriter:
     def is_restorable(self) -> bool:
         """Check whether the backup's newest event can be restored, or it has no events."""
         try:
-            if self.newest is not None:
+            if self.listing.end is not None:
                 plan(self.listing, RestorePoint(), is_recent=True, is_witness=False)
-        except Unreachable:
+        except NoPath:
             return False
         return True
 
@@ -471,7 +600,8 @@ class BackupWriter:
 
         It does if the newest event cannot be reached by replay from the latest snapshot or from position 1, or if the
         events since that snapshot take more bytes than both the snapshot and `BASE_BYTES_MIN`. A member without tables
-        needs one by range, because no node may have room for a whole one.
+        needs one by range, because no node may have room for a whole one. The latest snapshot is also replaced if it is
+        damaged, or so old that it keeps events from expiring.
         """
         newest = self.newest
         if newest is None:
@@ -481,11 +611,29 @@ class BackupWriter:
         if chain[0].first > 1 and (base is None or base.oldest < chain[0].first - 1):
             return True
         begun = max([begun_ns(each.manifest) for each in self.listing.bases], default=0)
+        if self._needs_event or any(begun_ns(each.manifest) > begun for each in self.listing.damaged_bases):
+            return True
         if begun < self.base_after_ns <= time.time_ns() or (self._is_partial and not (base and base.is_by_range)):
             return True
         position, base_bytes = (base.position, base.byte_count) if base is not None else (0, 0)
         behind = sum([segment.byte_count for segment in chain if segment.last > position])
         return behind > max(BASE_BYTES_MIN, base_bytes)
+
+    @property
+    def _needs_event(self) -> bool:
+        """Check whether a base snapshot is due that needs an event of its own, in a new segment.
+
+        The segment with that event stays as long as the snapshot does, so it should have no older history.
+        """
+        newest, end, base = self.newest, self.listing.end, max(self.listing.bases, default=None)
+        if newest is None or end is None:
+            return False
+        if newest.last < end.last:  # the newest segment is damaged
+            return end.last < self._reader.first_position()
+        if not self.keep_seconds or (base is not None and newest.last <= base.position):
+            return False
+        since_us = (base or self.listing.segments[0]).commit_ts
+        return time.time() - since_us / 1e6 > KEEP_SHARE * self.keep_seconds
 
     def take_due_base(self, between: Callable[[], object] = lambda: None) -> None:
         """Take a base snapshot like `take_base` if one is due, or finish the one that was interrupted.
@@ -502,6 +650,8 @@ class BackupWriter:
             fcntl.flock(notes, fcntl.LOCK_EX)
             try:
                 self.refresh()
+                if self._needs_event:
+                    commit_nothing(self.directory)
                 if self.base_is_due:
                     self.take_base(between, notes)
                 path.unlink(missing_ok=True)
@@ -579,9 +729,7 @@ class BackupWriter:
             raise BackupError(f"parts of {self.target}/{folder} were deleted while it was written")
         position, commit_ts = max([part.base for part in parts])[:2]
         stem = f"{folder}/{oldest:016d}-{position:016d}-{commit_ts:016d}-{len(stored)}"
-        manifest = self.target.put_checked(
-            stem, self.target.suffix, [msgspec.json.encode(list_of(parts))]
-        )
+        manifest = self.target.put_checked(stem, self.target.suffix, [msgspec.json.encode(list_of(parts))])
         byte_count = sum([part.base.byte_count for part in parts])
         return self._add_base(Base(position, commit_ts, folder, manifest, byte_count, position - oldest))
 
@@ -634,7 +782,10 @@ def read_mark(target: EncryptingTarget) -> Mark | None:
     Raises:
         BackupError: The target contains something other than a backup, or the marker is damaged.
     """
-    items = target.items("")
+    try:
+        return decode_mark(target)
+    except BackupError:
+        items = [item for item in target.items("") if not item.name.startswith(f"{KEYS}/age1")]  # keys come first
     if not items:
         return None
     if MARK not in [item.name for item in items]:
@@ -656,15 +807,37 @@ def _put_mark(target: EncryptingTarget, mark: Mark) -> None:
 
 
 def decode_mark(target: EncryptingTarget) -> Mark:
-    """Read the marker without listing the target. Raise BackupError if it is missing or damaged."""
+    """Read the marker without listing the target. Raise BackupError if it and its copy are missing or damaged."""
     try:
-        mark = msgspec.json.decode(target.read(MARK), type=Mark)
+        mark = _parse_mark(target, target.read(MARK))
+    except Unreadable:
+        if not (copy := read_check(target).mark):
+            raise
+        mark = _parse_mark(target, copy)
+    if not 1 <= mark.format <= FORMAT:
+        raise BackupError(f"{target}/{MARK}: unsupported format {mark.format}, expected {FORMAT}")
+    return mark
+
+
+def repair_mark(target: EncryptingTarget, mark: Mark) -> None:
+    """Write the marker again if it is missing or damaged. A failure is only logged, because its copy will do."""
+    try:
+        _parse_mark(target, target.read(MARK))
+    except Unreadable as damage:
+        logger.warning("%s; writing it again", damage)
+        try:
+            _put_mark(target, mark)
+        except BackupError as error:
+            logger.warning("%s", error)
+
+
+def _parse_mark(target: EncryptingTarget, content: bytes) -> Mark:
+    try:
+        mark = msgspec.json.decode(content, type=Mark)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise BackupError(
+        raise Unreadable(
             f"{target}/{MARK} is damaged: {error}; use another copy of the backup, or start a new target"
         ) from error
     if mark.sha256 and mark != mark.with_checksum():
-        raise BackupError(f"{target}/{MARK} is damaged: checksum mismatch")
-    if not 1 <= mark.format <= FORMAT:
-        raise BackupError(f"{target}/{MARK}: unsupported format {mark.format}, expected {FORMAT}")
+        raise Unreadable(f"{target}/{MARK} is damaged: checksum mismatch")
     return mark

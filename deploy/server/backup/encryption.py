@@ -190,8 +190,8 @@ class EncryptingTarget:
     """
 
     def __init__(self, target: Target, recipients: Sequence[str] = (), identities: Sequence[Any] = ()) -> None:
-        read_recipients(recipients)
         self._target = target
+        read_recipients(recipients)
         self.recipients = tuple(sorted({" ".join(key.split()[:2]) for key in recipients}))  # drops SSH key comments
         self._identities = identities
         self.folder: Path | None = None
@@ -227,7 +227,9 @@ class EncryptingTarget:
 
             forbid_core_dumps()
         identities = [_age().x25519.Identity.from_str(secret) for secret in secrets]
-        return EncryptingTarget(self._target, self.recipients, [*self._identities, *identities])
+        opened = EncryptingTarget(self._target, self.recipients, [*self._identities, *identities])
+        opened.folder = self.folder
+        return opened
 
     def rewrap_keys(self, uri: str = "") -> str:
         """Wrap the stored keys with the newest version of their KMS key, or with `uri`, and return that key's URI."""

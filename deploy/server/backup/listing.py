@@ -124,8 +124,7 @@ class Listing(NamedTuple):
     @property
     def end(self) -> Segment | None:
         """Return the newest segment that was ever complete, even if it is damaged now. None if there is none."""
-        finished = [each for each in self.spare if chunk_of(each.name)[0] == chunk_of(each.name)[1]]
-        return max([*self.segments, *finished], key=lambda segment: segment.last, default=None)
+        return max([*self.segments, *_finished(self.spare)], key=lambda segment: segment.last, default=None)
 
 
 def short_hash(value: bytes) -> str:
@@ -271,6 +270,21 @@ def gaps(segments: Sequence[Segment]) -> list[tuple[int, int]]:
     """Return the (first, last) positions of each run of events that is missing between sorted segments."""
     pairs = zip(accumulate([segment.last for segment in segments], max), segments[1:], strict=False)
     return [(reach + 1, segment.first - 1) for reach, segment in pairs if segment.first > reach + 1]
+
+
+def lost_events(listing: Listing) -> list[tuple[int, int]]:
+    """Return `gaps`, and the runs of events at either end that only damaged segments have."""
+    written = [*listing.segments, *_finished(listing.spare)]
+    if not written:
+        return []
+    first, last = min([each.first for each in written]), max([each.last for each in written])
+    before, after = Segment(0, first - 1, 0, "", ""), Segment(last + 1, last + 1, 0, "", "")
+    return gaps([before, *sorted(listing.segments), after])
+
+
+def _finished(spare: list[Segment]) -> list[Segment]:
+    """Leave out the chunks that may belong to an upload in progress. The last chunk is written last."""
+    return [each for each in spare if chunk_of(each.name)[0] == chunk_of(each.name)[1]]
 
 
 def reaches_by_range(listing: Listing, position: int) -> bool:

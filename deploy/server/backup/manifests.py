@@ -10,30 +10,39 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 import msgspec
 
 from deploy.server.backup.encryption import SUFFIX, EncryptingTarget
-from deploy.server.backup.listing import BASES, FILES, MANIFEST, RANGES, begun_ns, listed_bytes
-from deploy.server.backup.target import Missing
+from deploy.server.backup.listing import BASES, FILES, MANIFEST, RANGES, Base, begun_ns, listed_bytes
+from deploy.server.backup.target import CHUNK_OBJECT_BYTES, OBJECT_BYTES_MAX, Missing, Unreadable
 from deploy.server.backup.threads import paced
 from journal.errors import CorruptData
 
 logger = logging.getLogger(__name__)
 
 CHUNK_BYTES = 1 << 20
+_CHUNK_MARK = ".chunk-"
 
 
 class BaseFile(msgspec.Struct, omit_defaults=True):
-    """A file of a storage view, and the object that stores it. In format 1, that is next to the manifest instead."""
+    """A file of a storage view, and the object that stores it. In format 1, that is next to the manifest instead.
+
+    A large file has an entry for each of its chunks, in order, named FILE.chunk-NUMBER. Release 0.2.0 therefore keeps
+    their objects, and refuses to restore the storage view because the file is missing.
+    """
 
     name: str
     byte_count: int
     sha256: str
     object_name: str = ""
+
+    @property
+    def file_name(self) -> str:
+        """Return the name of the file that this is, or is a chunk of."""
+        return self.name.partition(_CHUNK_MARK)[0]
 
 
 class Manifest(msgspec.Struct):
@@ -69,18 +78,36 @@ class FileUploader:
 
     def put_files(self, path: Path, now_ns: int | None = None) -> list[BaseFile]:
         """Store the files of a closed storage view. New ones are named with a Unix time, by default the present."""
-        return [self._put(file, now_ns or time.time_ns()) for file in paced(sorted(path.iterdir()))]
+        return [
+            each for file in paced(sorted(path.iterdir())) for each in self._put_file(file, now_ns or time.time_ns())
+        ]
 
-    def _put(self, file: Path, now_ns: int) -> BaseFile:
-        target = self._target
-        with file.open("rb") as opened:
-            digest = hashlib.file_digest(opened, "sha256").hexdigest()
-            name = self._known.get(stem := f"{FILES}/{digest}")
-            if name is None or name.endswith(SUFFIX) != bool(target.recipients) or not target.is_intact(name):
-                opened.seek(0)
-                chunks = paced(iter(partial(opened.read, CHUNK_BYTES), b""))
-                name = self._known[stem] = target.put_checked(f"{stem}-{now_ns:019d}", target.suffix, chunks)
-        return BaseFile(file.name, file.stat().st_size, digest, name)
+    def _put_file(self, file: Path, now_ns: int) -> Iterator[BaseFile]:
+        size = file.stat().st_size
+        if size <= OBJECT_BYTES_MAX:
+            yield BaseFile(file.name, size, *self._put(file, 0, size, now_ns))
+            return
+        for number, start in enumerate(range(0, size, CHUNK_OBJECT_BYTES), 1):
+            end = min(size, start + CHUNK_OBJECT_BYTES)
+            yield BaseFile(f"{file.name}{_CHUNK_MARK}{number:05d}", end - start, *self._put(file, start, end, now_ns))
+
+    def _put(self, file: Path, start: int, end: int, now_ns: int) -> tuple[str, str]:
+        """Store these bytes of a file unless the target has them. Return their SHA-256 and the object's name."""
+        target, digest = self._target, hashlib.sha256()
+        for piece in paced(_read(file, start, end)):
+            digest.update(piece)
+        name = self._known.get(stem := f"{FILES}/{digest.hexdigest()}")
+        if name is None or name.endswith(SUFFIX) != bool(target.recipients) or not target.is_intact(name):
+            pieces = paced(_read(file, start, end))
+            name = self._known[stem] = target.put_checked(f"{stem}-{now_ns:019d}", target.suffix, pieces)
+        return digest.hexdigest(), name
+
+
+def _read(file: Path, start: int, end: int) -> Iterator[bytes]:
+    with file.open("rb") as opened:
+        opened.seek(start)
+        for offset in range(start, end, CHUNK_BYTES):
+            yield opened.read(min(CHUNK_BYTES, end - offset))
 
 
 def put_manifest(target: EncryptingTarget, folder: str, files: list[BaseFile]) -> tuple[str, int]:
@@ -112,10 +139,27 @@ def _read_all(target: EncryptingTarget, names: list[str]) -> Iterator[tuple[str,
             yield name, read_manifest(target, name)
         except Missing:
             continue
-        except CorruptData:
+        except (CorruptData, Unreadable):
             if target.is_intact(name):
                 raise
             yield name, []
+
+
+def incomplete_manifests(target: EncryptingTarget, damaged: Collection[str]) -> set[str]:
+    """Return the manifests that are damaged, or that name a file that is missing, truncated or among `damaged`."""
+    names = list_manifests(target)  # before the files, which are written first
+    sizes = {name: size for name, size in stored_sizes(target).items() if name not in damaged}
+    return {name for name, files in _read_all(target, names) if not has_files(sizes, files)}
+
+
+def is_base_intact(target: EncryptingTarget, base: Base) -> bool:
+    """Read all objects of a base snapshot back. If one is damaged or missing, add its manifest to `target.damaged`."""
+    manifests = list(_read_all(target, list_manifests(target, base.folder)))
+    names = {base.manifest, *[file.object_name for _, files in manifests for file in files]}
+    is_intact = all(files for _, files in manifests) and all(map(target.is_intact, sorted(names)))
+    if not is_intact:
+        target.damaged.add(base.manifest)
+    return is_intact
 
 
 def remove_incomplete(target: EncryptingTarget, prefix: str = "") -> list[str]:

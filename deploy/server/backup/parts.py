@@ -12,6 +12,7 @@ import msgspec
 
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import Base
+from deploy.server.backup.prefetch import blaming
 from journal.errors import CorruptData
 from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import END_KEY
@@ -52,10 +53,11 @@ def list_of(parts: list[Part]) -> PartList:
 
 def read_parts(target: EncryptingTarget, base: Base) -> list[Part]:
     """Return the parts of a base snapshot by range. Raise BackupError or CorruptData if their list is unreadable."""
-    try:
-        read = msgspec.json.decode(target.read(base.manifest), type=PartList)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise CorruptData(f"{target}/{base.manifest} is damaged: {error}") from error
-    if read != list_of(read.parts):
-        raise CorruptData(f"{target}/{base.manifest} is damaged: checksum mismatch")
+    with blaming(base.manifest):
+        try:
+            read = msgspec.json.decode(target.read(base.manifest), type=PartList)
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise CorruptData(f"{target}/{base.manifest} is damaged: {error}") from error
+        if read != list_of(read.parts):
+            raise CorruptData(f"{target}/{base.manifest} is damaged: checksum mismatch")
     return read.parts

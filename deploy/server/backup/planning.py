@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 from deploy.server.backup.listing import Base, Listing, Segment, chain_to, exact_time
-from deploy.server.backup.target import BackupError, Unreachable
+from deploy.server.backup.target import BackupError, NoPath, Unreachable
 
 
 class RestorePoint(NamedTuple):
@@ -41,7 +41,7 @@ class Plan(NamedTuple):
 
     Attributes:
         base: Base snapshot to start from. None means starting from an empty database.
-        segments: Journal segments to read, in order.
+        segments: Journal segments to read, in order. There are none if the base snapshot is all that is left.
         newest_us: Commit timestamp of the last transaction in the whole backup.
     """
 
@@ -61,16 +61,19 @@ def plan(
         by_range: No node has room for all tables, so only a base snapshot by range will do.
 
     Raises:
-        BackupError: The backup cannot reach the restore point. The message says what is missing.
+        NoPath: The backup cannot reach the restore point. The message says what is missing.
     """
     segments = listing.segments
     if not segments:
-        raise BackupError("the backup holds no events")
+        raise NoPath("the backup holds no events")
     newest = max(segments, key=lambda segment: segment.last)
+    end = listing.end or newest
+    if end.last > newest.last and restore_point.includes(newest.last + 1, newest.commit_ts + 1):
+        raise Unreachable(f"the backup has lost its newest events, at positions {newest.last + 1} to {end.last}")
     if restore_point.position < 1 << 62 and restore_point.position > newest.last:
-        raise BackupError(f"the backup ends at position {newest.last}, at {exact_time(newest.commit_ts)}")
+        raise NoPath(f"the backup ends at position {newest.last}, at {exact_time(newest.commit_ts)}")
     if restore_point.commit_ts < 1 << 62 and restore_point.commit_ts > newest.commit_ts:
-        raise BackupError(
+        raise NoPath(
             f"the backup ends at {exact_time(newest.commit_ts)}, at position {newest.last}; it may be missing commits "
             "between then and "
             f"{exact_time(restore_point.commit_ts)}. Omit --at to restore the entire backup"
@@ -91,10 +94,10 @@ def plan(
     bases = [base for base in bases if base.oldest >= chain[0].first - 1]
     base = max([base for base in bases if base.is_by_range or not by_range], default=None)
     if is_witness:
-        return Plan(base, chain[-1:], newest.commit_ts)
+        return Plan(base, chain[-1:], end.commit_ts)
     if base is None and chain[0].first > 1:
         if bases:
-            raise BackupError(
+            raise NoPath(
                 "the backup has the tables at that point only in one piece: restore it into members that have all "
                 "roles, without --storage-nodes; then add storage nodes, and restart the members with "
                 'roles = ["journal"]'
@@ -105,4 +108,20 @@ def plan(
         )
     if is_recent and base is not None:
         chain = [segment for segment in chain if segment.last > base.oldest] or chain[-1:]
-    return Plan(base, chain, newest.commit_ts)
+    return Plan(base, chain, end.commit_ts)
+
+
+def plan_or_base(
+    listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_witness: bool, by_range: bool = False
+) -> Plan:
+    """Return `plan`, or as a last resort a whole base snapshot that is exactly at the restore point. Raises NoPath."""
+    try:
+        return plan(listing, restore_point, is_recent=is_recent, is_witness=is_witness, by_range=by_range)
+    except NoPath:
+        end_position, end_us = (listing.end.last, listing.end.commit_ts) if listing.end else (0, 0)
+        for base in reversed(listing.bases):
+            is_end = restore_point == RestorePoint() and base.position >= end_position
+            is_exact = is_end or base.position == restore_point.position or base.commit_ts == restore_point.commit_ts
+            if is_exact and not (base.is_by_range or by_range):
+                return Plan(base, [], max(base.commit_ts, end_us))
+        raise

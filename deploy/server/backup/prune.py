@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable
-from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 from deploy.server.admin.api import fetch_position
+from deploy.server.backup.checks import read_check, record_damage
 from deploy.server.backup.create import BackupWriter, require_mark
 from deploy.server.backup.encryption import SUFFIX, EncryptingTarget
 from deploy.server.backup.listing import (
@@ -24,12 +25,14 @@ from deploy.server.backup.listing import (
     listed_bytes,
     read_listing,
 )
-from deploy.server.backup.manifests import remove_incomplete, remove_unused, unused_files
+from deploy.server.backup.manifests import is_base_intact, remove_incomplete, remove_unused, unused_files
 from deploy.server.backup.parts import read_parts
-from deploy.server.backup.prefetch import prefetch_objects, read_base
+from deploy.server.backup.prefetch import open_segments, read_base
 from deploy.server.backup.segments import verified_bodies
 from deploy.server.backup.target import BackupError, Missing
 from journal.errors import CorruptData
+
+logger = logging.getLogger(__name__)
 
 REMAINS_SECONDS = 24 * 3600.0
 """A base snapshot that has no manifest this long after it, or its newest part, was begun is considered abandoned."""
@@ -79,7 +82,7 @@ def spans(listing: Listing) -> list[Span]:
 def describe_unrestorable_end(listing: Listing) -> str:
     """Return a message if the backup's newest transactions cannot be restored, or else ""."""
     # A base snapshot may be a few seconds ahead of the segments.
-    ends = [each.last for each in listing.segments] or [each.position for each in listing.bases]
+    ends = [listing.end.last] if listing.end else [each.position for each in listing.bases]
     last, reached = max(ends, default=0), max([span.last for span in spans(listing)], default=0)
     if reached == last:
         return ""
@@ -108,7 +111,7 @@ def verify(target: EncryptingTarget, progress: Callable[[str, int, int], None]) 
             break
         except Missing:
             listed = {item.name for item in target.items(EVENTS)}
-            if all(segment.name in listed for segment in segments):
+            if all(listed.issuperset(segment.objects) for segment in segments):
                 raise
     for base in listing.bases:
         for each in [part.base for part in read_parts(target, base)] if base.is_by_range else [base]:
@@ -127,11 +130,10 @@ def _verify_segments(
     progress: Callable[[str, int, int], None],
 ) -> None:
     done, total = 0, sum([segment.byte_count for segment in segments])
-    with closing(prefetch_objects(target, [segment.name for segment in segments])) as files:
-        for segment, file in zip(segments, files, strict=True):
-            with target.content(segment.name, file) as stream:
-                for _ in verified_bodies(segment, stream, f"{target}/{segment.name}"):
-                    pass
+    with open_segments(target, segments, None) as streams:
+        for segment, stream in streams:
+            for _ in verified_bodies(segment, stream, f"{target}/{segment.name}"):
+                pass
             proven.add(segment.name)
             done += segment.byte_count
             progress("events", done, total)
@@ -140,8 +142,8 @@ def _verify_segments(
 def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Segment]]:
     """Delete the objects that are needed only to restore to times before `keep_us`.
 
-    Later restore points need the newest base snapshot at or before `keep_us` and everything after it. Without such a
-    snapshot, only abandoned snapshot files are deleted. Base snapshots are deleted first and then segments, each oldest
+    Later restore points need the newest base snapshot at or before `keep_us` and everything after it. That snapshot is read
+    back first, and a damaged one does not count. Without such a snapshot, only abandoned snapshot files are deleted. Base snapshots are deleted first and then segments, each oldest
     first, so that the remainder is restorable wherever the deletion is interrupted. Files go last, if no remaining
     manifest names them. Those since the newest base snapshot stay, so that the next one can resume.
 
@@ -156,7 +158,7 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
     """
     require_mark(target)
     remove_incomplete(target)
-    listing = read_listing(target.items(""))
+    listing = read_listing(target.items(""), read_check(target).damaged | target.damaged)
     _remove_remains(target, listing)
     removed = _remove_older(target, listing, keep_us)
     newest_ns = max([begun_ns(base.manifest) for base in listing.bases], default=0)
@@ -166,18 +168,26 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
 
 def _remove_older(target: EncryptingTarget, listing: Listing, keep_us: int) -> tuple[list[Base], list[Segment]]:
     before = [base for base in listing.bases if base.commit_ts <= keep_us]
-    while before and not _is_complete(before[-1], listing.segments):
-        before.pop()
-    if not before:
-        return [], []
-    bases = before[:-1]
-    for base in bases:
-        _remove_base(target, base)
-    # Keep the base snapshot's last event, so that the hash chain value before the next event is known.
-    oldest = min([base.oldest for base in listing.bases[len(bases) :]])
-    segments = [segment for segment in listing.segments if segment.last < oldest]
-    target.remove([segment.name for segment in segments])
-    return bases, segments
+    while before:
+        kept = before.pop()
+        if not _is_complete(kept, listing.segments):
+            continue
+        # Keep the base snapshot's last event, so that the hash chain value before the next event is known.
+        oldest = min([base.oldest for base in listing.bases[len(before) :]])
+        segments = [segment for segment in (*listing.segments, *listing.spare) if segment.last < oldest]
+        bases = before + [base for base in listing.damaged_bases if base.position < kept.position]
+        if not bases and not segments:
+            break
+        target.require_deletion()
+        if not is_base_intact(target, kept):
+            logger.error("%s/%s is damaged, so it does not replace older objects", target, kept.folder)
+            record_damage(target)
+            continue
+        for base in bases:
+            remove_base(target, base)
+        target.remove([name for segment in sorted(segments) for name in segment.objects[::-1]])
+        return bases, segments
+    return [], []
 
 
 def predates_erasure(target: EncryptingTarget, position: int, finished_us: int) -> bool:
@@ -190,7 +200,7 @@ def predates_erasure(target: EncryptingTarget, position: int, finished_us: int) 
     listing = read_backup(target)
     names = [base.manifest for base in listing.bases] + [item.name for item in listing.remains]
     names += unused_files(target, finished_us * 1000)
-    is_older = any(segment.first < position for segment in listing.segments)
+    is_older = any(segment.first < position for segment in (*listing.segments, *listing.spare))
     return is_older or any(begun_ns(name) < finished_us * 1000 for name in names)
 
 
@@ -207,19 +217,22 @@ def expire_erased(target: EncryptingTarget, directory: Path) -> Base:
     new = writer.take_base(writer.advance)
     writer.advance_to(max(new.position, fetch_position(directory)))
     segments, listing = writer.supersede_older_segments(), read_backup(target)
-    kept = [segment for segment in listing.segments if segment not in segments]
+    older = [name for segment in segments for name in segment.objects[::-1]]
+    unwanted = set(older) | target.damaged
+    kept = [segment for segment in listing.segments if unwanted.isdisjoint(segment.objects)]
     if not _is_complete(new, kept) or not chain_to(kept, new.position):
         raise BackupError(f"{target} lacks the events of its new base snapshot, so nothing was deleted; try again")
     for base in listing.bases:
         if begun_ns(base.manifest) < began_ns:
-            _remove_base(target, base)
+            remove_base(target, base)
     target.remove([item.name for item in listing.remains if begun_ns(item.name) < began_ns])
-    target.remove([segment.name for segment in segments])
+    target.remove(older)
     remove_unused(target, began_ns)
     return new
 
 
-def _remove_base(target: EncryptingTarget, base: Base) -> None:
+def remove_base(target: EncryptingTarget, base: Base) -> None:
+    """Delete the manifests of a base snapshot, but not the files that it shares. Raises BackupError."""
     items = target.items(RANGES if base.is_by_range else base.folder)
     files = [item.name for item in items if group_of(item.name) == base.folder and item.name != base.manifest]
     target.remove([base.manifest, *files])

@@ -5,17 +5,19 @@ This replaces a range that has no replica left, and the base snapshot of a membe
 
 from __future__ import annotations
 
-import logging
 import shutil
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 from deploy.server.backup.encryption import EncryptingTarget
-from deploy.server.backup.listing import Base, Listing, chain_to, read_listing
+from deploy.server.backup.listing import Base, Listing, covers
 from deploy.server.backup.parts import read_parts
+from deploy.server.backup.paths import try_paths
+from deploy.server.backup.planning import RestorePoint
+from deploy.server.backup.prefetch import blaming
 from deploy.server.backup.replay import backup_events, download_tables, download_view
-from deploy.server.backup.target import BackupError, Missing, Unreachable, open_target
+from deploy.server.backup.target import DamagedObject, Unreachable, open_target
 from journal import system
 from journal.durable_files import fsync_directory
 from journal.errors import CorruptData
@@ -24,8 +26,6 @@ from storage.comparison import batches
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
 from storage.ranges.joining import join_views
 from storage.view import Frontier, StorageView
-
-logger = logging.getLogger(__name__)
 
 
 def fetch_base(address: str, bounds: Bounds, path: Path, first: int, last: int) -> Frontier:
@@ -55,14 +55,20 @@ def rebuild_view(
         BackupError: The archive cannot be read, is damaged, or does not reach such a position (Unreachable).
         OSError, NodeFatal: The files cannot be written.
     """
-    listing, scratch = read_listing(target.items("")), path.with_name(f"{path.stem}-parts.new")
-    if first is None:
-        first = max([each.last for each in listing.segments] or [each.position for each in listing.bases] or [1])
-    failure: BackupError = Unreachable(f"{target} has no base snapshot and events that lead to position {first}")
-    for base in [*reversed(listing.bases), None]:
-        position = max(first, base.position if base else 0)
-        if position > last or not _has_events(listing, base.oldest if base else 0, position):
-            continue
+    scratch = path.with_name(f"{path.stem}-parts.new")
+
+    def attempt(listing: Listing) -> Frontier:
+        wanted = first
+        if wanted is None:
+            bases = [*listing.bases, *listing.damaged_bases]
+            wanted = listing.end.last if listing.end else max([base.position for base in bases], default=1)
+        for base in [*reversed(listing.bases), None]:
+            position = max(wanted, base.position if base else 0)
+            if position <= last and covers(listing.segments, base.oldest + 1 if base else 1, position):
+                return build(base, position)
+        raise Unreachable(f"{target} has no base snapshot and events that lead to position {wanted}")
+
+    def build(base: Base | None, position: int) -> Frontier:
         shutil.rmtree(scratch, ignore_errors=True)
         scratch.mkdir()
         try:
@@ -75,16 +81,15 @@ def rebuild_view(
             (scratch / "0").rename(path)
             fsync_directory(path.parent)
             return frontier
-        except (CorruptData, Missing) as error:
-            logger.error("%s; trying an older base snapshot", error)
-            failure = BackupError(str(error))  # CorruptData would mean that the caller's own files are damaged
+        except DamagedObject:
+            raise
+        except CorruptData:  # the files of the base snapshot were damaged before they were uploaded
+            with blaming(*[base.manifest] if base else []):
+                raise
         finally:
             shutil.rmtree(scratch)
-    raise failure
 
-
-def _has_events(listing: Listing, after: int, last: int) -> bool:
-    return after == last or any(each.first <= after + 1 for each in chain_to(listing.segments, last)[:1])
+    return try_paths(target, RestorePoint(last), attempt)
 
 
 def _build(

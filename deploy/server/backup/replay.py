@@ -2,23 +2,68 @@
 
 from __future__ import annotations
 
+import logging
 import shutil
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import BinaryIO, TypeVar
 
 from deploy.server.backup.encryption import EncryptingTarget
-from deploy.server.backup.listing import EVENTS, Base, chain_to, read_listing
+from deploy.server.backup.listing import EVENTS, Base, Segment, chain_to, covers, read_listing
 from deploy.server.backup.parts import Part, read_parts
-from deploy.server.backup.prefetch import Progress, prefetch_objects, read_base
+from deploy.server.backup.prefetch import Progress, blaming, open_segments, read_base
 from deploy.server.backup.segments import verified_bodies
-from deploy.server.backup.target import Missing, Unreachable
+from deploy.server.backup.target import DamagedObject, Missing, Unreachable, Unreadable
 from journal.errors import CorruptData
 from journal.event import Event, decode_event
 from storage.base_snapshot import CACHE_BYTES
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.ranges.merging import Source, merge_ranges
 from storage.view import StorageView
+
+logger = logging.getLogger(__name__)
+
+Element = TypeVar("Element")
+
+
+def read_chain(
+    target: EncryptingTarget,
+    chain: list[Segment],
+    last: int,
+    folder: Path,
+    read: Callable[[Segment, BinaryIO], Iterator[Element]],
+    position: Callable[[], int],
+) -> Generator[Element]:
+    """Yield what `read` yields for each segment, and go on with others if one is damaged or has been merged.
+
+    Args:
+        last: The last position that is needed.
+        folder: Directory on whose file system the segments are kept while they are read.
+        read: Must skip the events, and the parts of an event, that it has seen in another segment.
+        position: Returns the last event that `read` has seen completely.
+
+    Raises:
+        Unreadable, DamagedObject: No other segment has the events.
+        BackupError: The target cannot be listed, or the secret key is missing or wrong.
+    """
+    damaged: set[str] = set()
+    while chain:
+        try:
+            with open_segments(target, chain, folder) as streams:
+                for segment, stream in streams:
+                    yield from read(segment, stream)
+            return
+        except (Unreadable, DamagedObject) as error:
+            is_new, after = not damaged.issuperset(error.names), position()
+            damaged.update(error.names)
+            segments = read_listing(target.items(EVENTS), damaged).segments
+            if not is_new or not covers(segments, after + 1, last):
+                error.names, error.position = tuple(damaged), after
+                raise
+            if not isinstance(error, Missing):
+                logger.warning("%s; reading its events from other segments", error)
+            chain = [segment for segment in chain_to(segments, last) if segment.last > after]
 
 
 def backup_events(target: EncryptingTarget, after: int, last: int, folder: Path) -> Generator[Event]:
@@ -30,23 +75,28 @@ def backup_events(target: EncryptingTarget, after: int, last: int, folder: Path)
     Raises:
         BackupError, CorruptData: A segment is missing, unreadable or damaged.
     """
-    failed = earlier = None
-    while after < last:
-        chain = [each for each in chain_to(read_listing(target.items(EVENTS)).segments, last) if each.last > after]
-        if not chain or chain[0].first > after + 1:
-            raise Unreachable(f"{target} lacks events between positions {after} and {last}")
-        try:
-            with closing(prefetch_objects(target, [segment.name for segment in chain], folder)) as files:
-                for segment, file in zip(chain, files, strict=True):
-                    with target.content(segment.name, file) as stream:
-                        for position, body in verified_bodies(segment, stream, f"{target}/{segment.name}", earlier):
-                            if after < position <= last:
-                                yield decode_event(body, b"", b"")
-                    after, earlier = segment.last, segment
-        except Missing:
-            if chain == failed:
-                raise
-            failed = chain  # a concurrent backup may have merged the segment into another one
+    if after >= last:
+        return
+    segments = read_listing(target.items(EVENTS)).segments
+    if not covers(segments, after + 1, last):
+        raise Unreachable(f"{target} lacks events between positions {after} and {last}")
+    earlier: Segment | None = None
+    part = 0  # the next one of the event that follows `after`
+
+    def read(segment: Segment, stream: BinaryIO) -> Iterator[Event]:
+        nonlocal after, part, earlier
+        for position, body in verified_bodies(segment, stream, f"{target}/{segment.name}", earlier):
+            if position > after and (event := decode_event(body, b"", b"")).part == part:
+                after, part = (after, part + 1) if event.more else (position, 0)
+                yield event
+        earlier = segment
+
+    chain = [segment for segment in chain_to(segments, last) if segment.last > after]
+    with closing(read_chain(target, chain, last, folder, read, lambda: after)) as events:
+        for event in events:
+            yield event
+            if after == last:
+                return
 
 
 def download_view(target: EncryptingTarget, base: Base, bounds: Bounds, path: Path, progress: Progress) -> StorageView:
@@ -57,10 +107,11 @@ def download_view(target: EncryptingTarget, base: Base, bounds: Bounds, path: Pa
     """
     path.mkdir()
     read_base(target, base, path, progress)
-    view = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)
-    if view.frontier[:2] != base[:2]:
-        view.close()
-        raise CorruptData(f"{target}/{base.folder} holds the tables at position {view.frontier.position}")
+    with blaming(base.manifest):
+        view = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)
+        if view.frontier[:2] != base[:2]:
+            view.close()
+            raise CorruptData(f"{target}/{base.folder} holds the tables at position {view.frontier.position}")
     return view
 
 

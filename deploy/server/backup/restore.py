@@ -8,34 +8,37 @@ too. Then a member takes only the system keys, and each storage node takes its s
 events into them. All derive the shares from the list of parts and the storage nodes' names.
 
 Each event is verified against its record's CRC, the hash chain and its position before it is accepted. An object that
-is damaged, truncated, missing or from another database therefore fails the restore with an error that names it. Until
-the restore completes, a marker file prevents a node from starting in the directory.
+is damaged, truncated, missing or from another database is therefore noticed, and the restore tries another path
+(`deploy.server.backup.paths`). Until it completes, a marker file prevents a node from starting in the directory.
 """
 
 from __future__ import annotations
 
+import hashlib
+import logging
 import os
 import shutil
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from functools import partial
 from itertools import takewhile
 from pathlib import Path
-from typing import NamedTuple
+from typing import BinaryIO, NamedTuple
 
 import msgspec
 
 from deploy.server.backup.create import Mark, require_mark
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.journal_reader import JournalReader
-from deploy.server.backup.listing import Segment, read_listing, short_hash
+from deploy.server.backup.listing import Listing, Segment, short_hash
 from deploy.server.backup.parts import Part, read_parts
-from deploy.server.backup.planning import Plan, RestorePoint, plan
-from deploy.server.backup.prefetch import Progress, prefetch_objects
-from deploy.server.backup.replay import backup_events, download_tables, download_view
+from deploy.server.backup.paths import try_paths
+from deploy.server.backup.planning import Plan, RestorePoint, plan_or_base
+from deploy.server.backup.prefetch import Progress, blaming
+from deploy.server.backup.rebuild import rebuild_view
+from deploy.server.backup.replay import backup_events, download_tables, download_view, read_chain
 from deploy.server.backup.segments import read_segment
-from deploy.server.backup.target import BackupError, BeforeFirstEvent, Missing
+from deploy.server.backup.target import BackupError, BeforeFirstEvent, DamagedObject, Unreadable
 from deploy.server.config import Config, NodeSettings
 from deploy.server.data.restored_ranges import map_writes
 from deploy.server.data.view_consumer import BASE_NAME, VIEW_NAME
@@ -46,19 +49,23 @@ from journal.configuration import Peer
 from journal.durable_files import fsync_directory
 from journal.errors import CorruptData
 from journal.event import Event, decode_event_head
-from journal.log.event_log import EventLog
+from journal.log.event_log import FIRST_LSN, EventLog
 from journal.log.event_records import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
 from journal.log.event_segments import SegmentHeader, begin_log
 from journal.log.segment import Record
 from journal.runtime.host import SystemDisk
 from journal.runtime.restore_bootstrap import FIRST_INDEX, begin_cluster
-from storage.base_snapshot import copy_durably
+from storage.base_snapshot import CACHE_BYTES, copy_durably
 from storage.comparison import batches
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS
 from storage.ranges.replica_files import RANGES_NAME
 from storage.view import StorageView
 
+logger = logging.getLogger(__name__)
+
 APPLY_BATCH_EVENTS = 500
+DAMAGED_SEGMENTS_MAX = 4
+"""Each damaged segment of the older history makes a restore start over. After this many, it omits that history."""
 WRITE_BUFFER_BYTES = 64 << 20
 _MAY_BE_THERE = (LOCK_NAME, ASIDE_NAME, "lost+found")
 
@@ -96,15 +103,43 @@ def restore(
         storage_nodes: The names of the new cluster's storage nodes that restore the tables, if its members have none.
 
     Raises:
-        BackupError: The backup is unreadable or cannot reach the restore point, the configuration does not allow a
-            restore, or the directory is not empty.
-        CorruptData: An object is damaged. The message names it.
+        BackupError: The backup is unreadable, is too damaged or cannot reach the restore point, the configuration does
+            not allow a restore, or the directory is not empty.
         OSError, NodeFatal: The disk is full or has failed.
     """
+    mark, node = require_mark(target), config.node
+    _check_node(mark, node, storage_nodes)
+
+    def attempt(listing: Listing) -> Restored:
+        omits_history = is_recent or len({each.first for each in listing.spare}) > DAMAGED_SEGMENTS_MAX
+        planned = plan_or_base(
+            listing, restore_point, is_recent=omits_history, is_witness=node.is_witness, by_range=bool(storage_nodes)
+        )
+        restored = _restore(target, config, mark, planned, restore_point, progress, storage_nodes)
+        oldest = min([each.first for each in (*listing.segments, *listing.spare)], default=restored.first)
+        if oldest < restored.first and node.is_member and not (is_recent or node.is_witness):
+            logger.warning(
+                "the tables are complete, but the history of positions %d to %d was not restored, because objects of "
+                "the backup are damaged or missing",
+                oldest,
+                restored.first - 1,
+            )
+        return restored
+
+    return try_paths(target, restore_point, attempt)
+
+
+def _restore(
+    target: EncryptingTarget,
+    config: Config,
+    mark: Mark,
+    planned: Plan,
+    restore_point: RestorePoint,
+    progress: Progress,
+    storage_nodes: Collection[str],
+) -> Restored:
     node = config.node
     directory = Path(node.data_directory)
-    mark, planned = _plan_restore(target, config, restore_point, is_recent, storage_nodes)
-    make_plan = partial(plan, restore_point=restore_point, is_witness=node.is_witness, by_range=bool(storage_nodes))
     shares = _shares(target, planned, storage_nodes)
     directory.mkdir(0o700, parents=True, exist_ok=True)
     unlock(directory, config.encryption.kms_key)
@@ -114,7 +149,7 @@ def restore(
         view = None
         if not node.is_witness:
             view = stack.enter_context(closing(_begin_view(target, node, planned, progress)))
-        log = read_events(target, config, planned, restore_point, view, progress, make_plan)
+        log = read_events(target, config, planned, restore_point, view, progress)
         restored = Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), mark.timelines.number + 1)
         founders = [Peer(each.name, each.host, each.port, each.witness) for each in node.members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
@@ -135,27 +170,18 @@ def restore(
         return restored
 
 
-def _plan_restore(
-    target: EncryptingTarget,
-    config: Config,
-    restore_point: RestorePoint,
-    is_recent: bool,
-    storage_nodes: Collection[str],
-) -> tuple[Mark, Plan]:
-    """Return the backup's marker and the objects that `restore` would read. Raise BackupError if it cannot begin."""
-    mark = require_mark(target)
-    if config.node.joins:
+def _check_node(mark: Mark, node: NodeSettings, storage_nodes: Collection[str]) -> None:
+    """Raise BackupError unless this node may be restored from the backup with this marker."""
+    if node.joins:
         raise BackupError(
-            f"{config.node.name} is not a founding member: do not restore it, it gets its data from the other members"
+            f"{node.name} is not a founding member: do not restore it, it gets its data from the other members"
         )
-    if config.node.members and mark.database == config.node.peer_cluster:
+    if node.members and mark.database == node.peer_cluster:
         raise BackupError(
-            f"cluster {config.node.peer_cluster!r} is the one that was backed up, and its members may still be "
+            f"cluster {node.peer_cluster!r} is the one that was backed up, and its members may still be "
             "running: give all nodes of the restored cluster a `generation` that has never been used"
         )
-    _check_storage_nodes(config.node, storage_nodes)
-    listing, by_range = read_listing(target.items("")), bool(storage_nodes)
-    return mark, plan(listing, restore_point, is_recent=is_recent, is_witness=config.node.is_witness, by_range=by_range)
+    _check_storage_nodes(node, storage_nodes)
 
 
 def _check_storage_nodes(node: NodeSettings, storage_nodes: Collection[str]) -> None:
@@ -204,7 +230,7 @@ def _restore_ranges(
         views = []
         for number, part in enumerate(parts):
             path = directory / RANGES_NAME / f"restored-{number}"
-            views.append(download_view(target, part.base, part.bounds, path, lambda *_: None))
+            views.append(_download_part(target, part, path, lambda *_: None))
             stack.callback(views[-1].close)
             done += part.base.byte_count
             progress("tables", done, total)
@@ -215,6 +241,19 @@ def _restore_ranges(
                 view.apply(batch)
         position, commit_ts, _ = views[0].frontier
     return Restored(after + 1, position, commit_ts, "", 0, len(parts))
+
+
+def _download_part(target: EncryptingTarget, part: Part, path: Path, progress: Progress) -> StorageView:
+    """Download a part like `download_view`, or else rebuild it from older objects.
+
+    The other hosts derive their shares from this base snapshot, so a node must not choose another one by itself.
+    """
+    try:
+        return download_view(target, part.base, part.bounds, path, progress)
+    except (Unreadable, DamagedObject):
+        shutil.rmtree(path)
+    rebuild_view(target, part.bounds, path, part.base.position, part.base.position)
+    return StorageView(path, bounds=part.bounds, cache_bytes=CACHE_BYTES)
 
 
 def restore_base_only(base: Path, source: Path, config: Config) -> None:
@@ -296,8 +335,8 @@ def _begin_view(target: EncryptingTarget, node: NodeSettings, planned: Plan, pro
         if node.has_all_tables:
             download_tables(target, base, path, progress)
         else:
-            download_view(target, read_parts(target, base)[0].base, SYSTEM_KEYS, path, progress).close()
-        if planned.segments[0].first > 1:
+            _download_part(target, read_parts(target, base)[0], path, progress).close()
+        if not planned.segments or planned.segments[0].first > 1:
             copy_durably(path, path.with_name(BASE_NAME))
     bounds = ALL_KEYS if node.has_all_tables else SYSTEM_KEYS
     return StorageView(path, bounds=bounds, write_buffer_bytes=WRITE_BUFFER_BYTES)
@@ -310,7 +349,6 @@ def read_events(
     restore_point: RestorePoint,
     view: StorageView | None,
     progress: Progress,
-    make_plan: Callable[..., Plan],
 ) -> EventLog:
     """Write the events up to the restore point to the event log and the storage view.
 
@@ -318,38 +356,42 @@ def read_events(
     """
     reader: _Reader | None = None
     base, segments, _ = planned
+    if not segments:
+        assert base is not None
+        # The hash chain is lost with the events. All founding members derive the same start for a new one.
+        start = hashlib.sha256(base.manifest.encode()).digest()
+        return begin_event_log(config, SegmentHeader(0, 1, base.position + 1, base.commit_ts, start, 0, 0, FIRST_LSN))
+
+    def read(segment: Segment, stream: BinaryIO) -> Iterator[int]:
+        nonlocal reader
+        header, records = read_segment(stream, name := f"{target}/{segment.name}")
+        if reader is None:
+            reader = _Reader(begin_event_log(config, header), view, restore_point)
+        reader.take(name, segment, records)
+        yield segment.byte_count
+
+    def position() -> int:
+        return segments[0].first - 1 if reader is None else reader.log.position
+
     done, total = 0, sum([segment.byte_count for segment in segments])
-    while segments:
-        try:
-            with closing(
-                prefetch_objects(target, [segment.name for segment in segments], Path(config.node.data_directory))
-            ) as files:
-                for segment, file in zip(segments, files, strict=True):
-                    name = f"{target}/{segment.name}"
-                    with target.content(segment.name, file) as stream:
-                        header, records = read_segment(stream, name)
-                        if reader is None:
-                            reader = _Reader(begin_event_log(config, header), view, restore_point)
-                        reader.take(name, segment, records)
-                    done += segment.byte_count
-                    progress("events", min(done, total), total)
-            break
-        except Missing:
-            # A concurrent backup may have merged this segment into another one, so plan again.
-            position = reader.log.position if reader is not None else 0
-            listing = read_listing(target.items(""))
-            again = make_plan(listing, is_recent=False).segments
-            again = [segment for segment in again if segment.last > position]
-            if set(again) & set(segments) == set(segments):
-                raise
-            segments = again
-    assert reader is not None  # a plan always has segments
+    last, folder = min(restore_point.position, segments[-1].last), Path(config.node.data_directory)
+    try:
+        for byte_count in read_chain(target, segments, max(last, segments[0].first), folder, read, position):
+            done += byte_count
+            progress("events", min(done, total), total)
+    except (Unreadable, DamagedObject):
+        if reader is not None:
+            reader.log.abandon()
+        raise
+    assert reader is not None
     log = reader.finish()
     if not log.position:
         log.abandon()
         raise BeforeFirstEvent("the restore point is before the start of the backup")
     if base is not None and base.position > log.position:
-        raise CorruptData(f"{target}/{base.folder} is ahead of the events, which end at position {log.position}")
+        log.abandon()
+        with blaming(base.manifest):
+            raise CorruptData(f"{target}/{base.folder} is ahead of the events, which end at position {log.position}")
     return log
 
 
@@ -380,15 +422,23 @@ class _Reader:
         log, view = self.log, self._view
         known = view.frontier.position if view is not None else 0
         is_within = self._restore_point.includes(segment.last, segment.commit_ts)
+        known_parts = log.open_part  # from a segment that was damaged within a large event
         for record in records:
             payload = record.payload
+            if known_parts and record.term > log.position:
+                known_parts -= 1
+                continue
             if not is_within or record.term <= log.position:
                 payload = self._wanted(name, record)
+                if not payload and record.term > log.position:
+                    return  # the rest is after the restore point, so damage in it does not matter
                 if not payload:
                     continue
             events = log.append_record(name, record.kind, FIRST_INDEX, payload)
             if view is not None and events[-1].position > known:
                 self._apply(view, events)
+            if not is_within and log.position == self._restore_point.position:
+                return
         if is_within and (log.position, short_hash(log.hash)) != (segment.last, segment.after):
             raise CorruptData(f"{name} ends at position {log.position}: it is truncated or does not match its name")
 

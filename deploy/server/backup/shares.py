@@ -15,7 +15,7 @@ from pathlib import Path
 
 from deploy.server.backup.create import require_mark
 from deploy.server.backup.encryption import EncryptingTarget
-from deploy.server.backup.planning import Plan, RestorePoint, plan
+from deploy.server.backup.planning import Plan, RestorePoint
 from deploy.server.backup.rebuild import rebuild_view
 from deploy.server.backup.replay import backup_events
 from deploy.server.backup.restore import read_events, unfinished
@@ -43,8 +43,7 @@ def restore_member(target: EncryptingTarget, config: Config, planned: Plan, poin
     """Create the directory of the member, and return (restored position, number of ranges). Raise like `restore`."""
     with _new_directory(config) as directory:
         last = planned._replace(segments=planned.segments[-1:])
-        plan_again = partial(plan, restore_point=point, is_witness=True)  # which needs only the last segment too
-        log = read_events(target, config, last, point, None, lambda *_: None, plan_again)
+        log = read_events(target, config, last, point, None, lambda *_: None)
         position, used_us = log.position, max(planned.newest_us, time.time_ns() // 1000)
         with closing(_system_view(target, directory, position)) as view:
             ranges, journal = _ranges(view), str(directory / "journal")

@@ -32,12 +32,15 @@ class BackupRecord(msgspec.Struct, frozen=True):
         at: When the target was last up to date with the journal, in seconds since the Unix epoch.
         again_seconds: Expected interval until the next backup.
         kms_keys: The KMS keys that protect the target, if the node is encrypted.
+        read_at, damage: When a command last read the target in full (0 for never), and what could not be repaired.
     """
 
     target: str
     at: float
     again_seconds: float
     kms_keys: tuple[str, ...] = ()
+    read_at: float = 0.0
+    damage: tuple[str, ...] = ()
 
     def is_overdue(self, now: float) -> bool:
         """Check whether the next backup is late by more than 10% of its interval plus 10 minutes."""
@@ -69,9 +72,16 @@ def recorded_address(address: str) -> str:
     return without_secrets(address) if "://" in address else str(Path(address).absolute())
 
 
-def write_record(directory: Path, address: str, again_seconds: float, kms_keys: tuple[str, ...] = ()) -> None:
+def write_record(
+    directory: Path,
+    address: str,
+    again_seconds: float,
+    kms_keys: tuple[str, ...] = (),
+    read_at: float = 0.0,
+    damage: tuple[str, ...] = (),
+) -> None:
     """Atomically record that the target is up to date now. Raise OSError if the file cannot be written."""
-    record = BackupRecord(recorded_address(address), time.time(), again_seconds, kms_keys)
+    record = BackupRecord(recorded_address(address), time.time(), again_seconds, kms_keys, read_at, damage)
     temporary = directory / f"{FILE}.{os.getpid()}"
     try:
         temporary.write_bytes(msgspec.json.encode(record))

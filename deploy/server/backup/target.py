@@ -61,16 +61,24 @@ class BackupError(BorealError):
     sqlstate = "58030"
 
 
-class Unreadable(BackupError):
-    """An object cannot be read or decrypted. Another path through the backup may avoid the objects in `names`."""
+class _Blame:
+    """What `deploy.server.backup.paths` learns from an error.
+
+    Attributes:
+        names: The objects that another path through the backup must avoid.
+        position: The last event that was read before the error, or 0.
+    """
 
     names: tuple[str, ...] = ()
+    position = 0
 
 
-class DamagedObject(CorruptData):
-    """An object has other contents than were written. Another path through the backup may avoid those in `names`."""
+class Unreadable(BackupError, _Blame):
+    """An object cannot be read, or is too damaged to be decrypted."""
 
-    names: tuple[str, ...] = ()
+
+class DamagedObject(CorruptData, _Blame):
+    """An object has other contents than were written."""
 
 
 class Missing(Unreadable):
@@ -81,7 +89,11 @@ class Removed(BackupError):
     """The journal no longer retains the requested events."""
 
 
-class Unreachable(BackupError):
+class NoPath(BackupError):
+    """The backup's objects do not lead to the restore point."""
+
+
+class Unreachable(NoPath):
     """The events that lead to the restore point are no longer in the backup."""
 
     next_step = "`boreal data backup list TARGET` shows what can be restored."

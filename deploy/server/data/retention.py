@@ -16,7 +16,7 @@ commits, so this may commit an empty transaction.
 clusters share, the largest journal therefore shrinks first. To meet that limit, the member shortens the conflict window
 (`Replica.commit_floor`), and as a last resort invalidates lagging slots.
 
-**With an archive,** events stay until they have been uploaded and read back. If the nodes can read it, its manifests
+**With an archive,** events stay until it has them, and are read back just before they are removed. If the nodes can read it, its manifests
 replace the base snapshot, the default age limit is a day, and slots and storage nodes that hold too much of the disk
 are left to fetch their events from it.
 
@@ -68,6 +68,7 @@ ARCHIVED_AGE_US = 86_400_000_000
 ARCHIVE_LOST_SECONDS = 600.0
 """A member whose archive has been unusable for this long creates a base snapshot again."""
 ARCHIVE = "the archive, which does not have these events yet"
+DAMAGED_ARCHIVE = "the archive, whose copy of these events could not be read back"
 SLOT = "a replication slot"
 RECENT = "recent transactions (conflict_window_seconds)"
 BASE_IN_USE = "a backup, `boreal data verify` or another member, which is reading the base snapshot"
@@ -122,6 +123,10 @@ class Archive(Protocol):
     def address_for(self, position: int) -> str: ...
 
     def hurry(self) -> None: ...
+
+    async def confirm_events(self, first: int, last: int) -> bool: ...
+
+    async def confirm_tables(self) -> bool: ...
 
 
 class RetainedEvents(NamedTuple):
@@ -512,8 +517,13 @@ class Retention:
         """Advance the base snapshot to `beginning`. Return True if the events before it can now be removed."""
         if self._view is None:
             return True
+        archive = self.archive
+        if archive is not None and not await archive.confirm_events(self._log.first_position, beginning.position):
+            self._held_by = DAMAGED_ARCHIVE
+            return False
         try:
-            if address := self._archive_for(beginning.position):
+            address = self._archive_for(beginning.position)
+            if archive and address and (address == archive_of(self._path.parent) or await archive.confirm_tables()):
                 await self._rely_on(address, self._view)
                 return True
             if self.recovery and await self.recovery.covers(beginning.position, beginning.lsn - self._log.first_lsn):

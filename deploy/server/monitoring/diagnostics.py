@@ -83,6 +83,13 @@ def problems_of(
             "`boreal data backup` is still running. If backups now run on another node, remove backup.json from the "
             "data directory."
         )
+    if status.archive_warning:
+        yield (
+            f"The archive is current, but grows more than it should: {status.archive_warning}. If the bucket forbids "
+            "deletion, let its own rules expire old objects."
+        )
+    for damage in backup.damage if backup is not None else ():
+        yield f"Damage in the backup has not been repaired: {damage}."
     if backup is not None and (warning := key_warning(backup.target, backup.kms_keys, status.kms_key)):
         yield f"{warning} This warning ends with the next backup after that."
     for setting, ends_at in certificates.items():

@@ -48,8 +48,8 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
             or if that period is still too short.
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
-        backup_at: When this node's backup was last up to date.
-        archive_begins, archive_position, archive_error, archive_progress: See `ArchiveState`.
+        backup_at, backup_read_at: When this node's backup was last up to date, and last read in full by a command.
+        archive_begins, archive_position, archive_error, archive_warning, archive_progress: See `ArchiveState`.
         archive_lag_seconds: The age of the oldest commit that the archive is not known to have.
         kms_key: The KMS key that protects the data directory. Empty if it is not encrypted.
         kind: What the roles make the node (`NodeSettings.kind`). Releases without storage nodes leave it empty.
@@ -97,10 +97,12 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""
+    backup_read_at: str = ""
     archive_begins: int | None = None
     archive_position: int | None = None
     archive_lag_seconds: int | None = None
     archive_error: str = ""
+    archive_warning: str = ""
     archive_progress: str = ""
     kms_key: str = ""
     kind: str = ""
@@ -177,6 +179,7 @@ _LABELS = {
     "refused_per_minute": "write conflicts per minute",
     "refused_for": "table with most conflicts",
     "backup_at": "last backup",
+    "backup_read_at": "backup last read in full",
     "kms_key": "encrypted with key",
     "member": "connected to member",
     "replicas": "range replicas",
@@ -195,6 +198,7 @@ _NOT_LISTED = (
     "stateless_gateways",
     "journal_fills_disk",
     "archive_error",
+    "archive_warning",
     "journal_percent",
     "versions_percent",
     "writes_refused",

@@ -13,19 +13,19 @@ import weakref
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 from deploy.server.backup.archive import open_archive
 from deploy.server.backup.create import Mark, require_mark
 from deploy.server.backup.encryption import EncryptingTarget
-from deploy.server.backup.listing import EVENTS, Segment, chain_to, read_listing
-from deploy.server.backup.prefetch import prefetch_objects
+from deploy.server.backup.listing import EVENTS, Segment, chain_to, read_listing, superfluous
+from deploy.server.backup.prefetch import open_segments
 from deploy.server.backup.range_copies import scratch_directory
 from deploy.server.backup.rebuild import rebuild_view
-from deploy.server.backup.segments import read_segment
-from deploy.server.backup.target import BackupError, OtherHistory
+from deploy.server.backup.segments import BYTES_MAX, read_segment
+from deploy.server.backup.target import BackupError, DamagedObject, OtherHistory, Unreadable
 from deploy.server.config import Config
 from deploy.server.data.erasure import requested_us
 from journal.errors import BorealError
@@ -97,38 +97,65 @@ class ArchiveReader:
         return log
 
     def _copy(self, key: LookupKey, value: int, after_us: int) -> EventLog | None:
+        """Return `fetch_events` from the first segment that yields the event. This blocks."""
         target, mark = self._open()
-        segments = [each for each in read_listing(target.items(EVENTS)).segments if each.commit_ts > after_us]
-        chain = chain_to(segments, max([each.last for each in segments], default=0))
+        damaged, failure = set[str](), ""
+        while True:
+            listing = read_listing(target.items(EVENTS), damaged)
+            segments = [each for each in listing.segments if each.commit_ts > after_us]
+            try:
+                segment = self._find(target, mark, segments, key, value)
+                log = segment and self._copy_segment(target, mark, segment, key, value)
+            except (Unreadable, DamagedObject) as error:
+                failure = str(error)
+                if not damaged.issuperset(error.names):
+                    damaged.update(error.names)
+                    continue
+                log = None
+            if log is None and failure:
+                raise BackupError(failure)  # CorruptData would mean that the node's own files are damaged
+            return log
 
-        def start_of(segment: Segment) -> int:
-            if key == "position":
-                return segment.first
-            with self._read(target, segment) as (header, _):
+    def _find(
+        self, target: EncryptingTarget, mark: Mark, segments: list[Segment], key: LookupKey, value: int
+    ) -> Segment | None:
+        """Return the segment that may have an event."""
+        if key == "position":
+            return next(reversed(chain_to(segments, value)), None)
+
+        def first_lsn(segment: Segment) -> int:
+            with self._read(target, segment._replace(chunks=())) as (header, _):
                 return header.lsn + mark.timelines.offset
 
-        if not (count := bisect_right(chain, value, key=start_of)):
-            return None
-        with ExitStack() as stack, self._read(target, chain[count - 1]) as (header, records):
-            folder = stack.enter_context(scratch_directory(self._directory))
-            begin_log(SystemDisk(), str(folder / EVENTS), header)
-            log = EventLog(SystemDisk(), str(folder / EVENTS), segment_bytes=FILE_BYTES, compressed=True)
-            log.set_timelines(mark.timelines)
-            for record in records:
-                require_room(folder)
-                log.append_record(f"{target}/{chain[count - 1].name}", record.kind, 0, record.payload)
+        ordered = sorted(set(segments) - set(superfluous(segments)))
+        count = bisect_right(ordered, value, key=first_lsn)
+        return ordered[count - 1] if count else None
+
+    def _copy_segment(
+        self, target: EncryptingTarget, mark: Mark, segment: Segment, key: LookupKey, value: int
+    ) -> EventLog | None:
+        with ExitStack() as stack:
+            folder, log = stack.enter_context(scratch_directory(self._directory)), None
+            try:
+                with self._read(target, segment) as (header, records):
+                    begin_log(SystemDisk(), str(folder / EVENTS), header)
+                    log = EventLog(SystemDisk(), str(folder / EVENTS), segment_bytes=FILE_BYTES, compressed=True)
+                    log.set_timelines(mark.timelines)
+                    for record in records:
+                        require_room(folder)
+                        log.append_record(f"{target}/{segment.name}", record.kind, 0, record.payload)
+            except (Unreadable, DamagedObject):
+                if log is None or log.open_part or not _has(log, key, value):  # the damage may follow the event
+                    raise
             del log.committed_ids  # its reference cycle would keep the files until a garbage collection
             weakref.finalize(log, stack.pop_all().close)
         return log if _has(log, key, value) else None
 
     @contextmanager
     def _read(self, target: EncryptingTarget, segment: Segment) -> Iterator[tuple[SegmentHeader, Iterator[Record]]]:
-        require_room(self._directory, segment.byte_count)
-        with (
-            closing(prefetch_objects(target, [segment.name], self._directory)) as files,
-            target.content(segment.name, next(files)) as stream,
-        ):
-            yield read_segment(stream, f"{target}/{segment.name}")
+        require_room(self._directory, min(segment.byte_count, BYTES_MAX))
+        with open_segments(target, [segment], self._directory) as streams:
+            yield read_segment(next(streams)[1], f"{target}/{segment.name}")
 
 
 def _has(log: EventLog, key: LookupKey, value: int) -> bool:

@@ -324,6 +324,7 @@ class Member(JournalPart):
             state = self.context.archiver.state
             status.archive_begins, status.archive_position = state.first or None, state.position or None
             status.archive_error, status.archive_progress = state.error, state.progress
+            status.archive_warning = state.warning
             status.archive_lag_seconds = round(self.context.archiver.lag_seconds)
         status.disk_ms = round(replica.driver.disk_seconds * 1000, 1)
         if readiness is None:

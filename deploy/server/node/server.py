@@ -315,6 +315,7 @@ class Node:
         journal.run()
         if context.archiver is not None:
             context.archiver.start()
+            context.scrubber.add("archive", context.archiver.scrub)
             self._closing.push_async_callback(context.archiver.close)
         context.spawn(Eraser(journal, self.sql).run())
         context.spawn(context.scrubber.run())
@@ -582,6 +583,7 @@ class Node:
             uptime_seconds=round(time.monotonic() - self._began, 3),
             resident_bytes=resident_bytes(),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
+            backup_read_at=utc_text(round(backup.read_at * 1e6)) if backup is not None and backup.read_at else "",
             kms_key=kms_key_in_use(config),
             versions_begin_at=utc_text(max([view.horizon for view in views], default=0)),
             versions_percent=round(100 * self.journal.versions.fill),

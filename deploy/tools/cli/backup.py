@@ -38,7 +38,7 @@ from deploy.tools.cli.options import (
     json_option,
     seconds_option,
 )
-from journal.errors import BorealError
+from journal.errors import BorealError, CorruptData
 
 if TYPE_CHECKING:
     from deploy.server.backup.create import BackupWriter
@@ -46,6 +46,9 @@ if TYPE_CHECKING:
     from deploy.server.backup.listing import Listing
 
 logger = logging.getLogger(__name__)
+
+SCRUB_UPLOAD_SECONDS = 60.0
+"""The interval between uploads while a single run reads the backup in full."""
 
 _target = click.argument("address", metavar="TARGET")
 key_option = file_option(
@@ -140,6 +143,7 @@ def take(
     recipients: tuple[str, ...],
 ) -> None:
     """Write a node's new journal events to TARGET. The node keeps running and is not affected."""
+    from deploy.server.backup import scrub
     from deploy.server.backup.create import BackupWriter
     from deploy.server.backup.listing import exact_time
     from deploy.server.keys.directory import unlock_for_command
@@ -153,6 +157,8 @@ def take(
         unlock_for_command(directory)
         taker = BackupWriter(open_backup(reachable, recipients), directory)
         count = taker.advance_to_now()
+        if not follow and scrub.is_due(taker.check.read_at):
+            count += _scrub_between_uploads(taker, seconds)
         if wants_base or taker.base_is_due:
             try:
                 (taker.take_base if wants_base else taker.take_due_base)(taker.advance)
@@ -172,6 +178,22 @@ def take(
         _follow(taker, seconds, record)
 
 
+def _scrub_between_uploads(taker: BackupWriter, seconds: float) -> int:
+    """Read the backup in full, and write again what is damaged. Return the number of new events written meanwhile."""
+    from deploy.server.backup.scrub import read_all
+
+    count, upload_at = 0, time.monotonic() + seconds
+    try:
+        for _ in read_all(taker.target):
+            if time.monotonic() > upload_at:
+                count += taker.advance()
+                upload_at = time.monotonic() + max(seconds, SCRUB_UPLOAD_SECONDS)
+    except (BorealError, OSError) as error:  # the next run tries again
+        logger.warning("could not read the backup in full: %s", explain(error))
+    taker.refresh()
+    return count + taker.advance()
+
+
 def _refuse_local_cluster(directory: Path) -> None:
     if (directory / "cluster.json").exists() and not (directory / "data").is_dir():  # `boreal serve` has both
         from deploy.server.sandbox.local_cluster import LocalCluster
@@ -185,12 +207,14 @@ def _refuse_local_cluster(directory: Path) -> None:
 
 def _recorder(taker: BackupWriter, directory: Path, address: str, again_seconds: float) -> Callable[[], None]:
     """Return a function that records the backup in the node's status file, and warns once of each other KMS key."""
+    from deploy.server.backup.listing import lost_events
+    from deploy.server.backup.scrub import conclude
     from deploy.server.keys.directory import kms_key_of
 
-    warned = ""
+    warned, damage, examined = "", tuple[str, ...](), None
 
     def record() -> None:
-        nonlocal warned
+        nonlocal warned, damage, examined
         warning = key_warning(recorded_address(address), taker.kms_keys, kms_key_of(directory))
         if warning not in ("", warned):
             logger.warning("%s", warning)
@@ -198,8 +222,12 @@ def _recorder(taker: BackupWriter, directory: Path, address: str, again_seconds:
         if not taker.is_restorable:
             return  # it lacks a base snapshot, so the node must report it as overdue
         try:
-            write_record(directory, address, again_seconds, taker.kms_keys)
-        except OSError as error:  # the backup itself is valid
+            if examined != (state := (taker.check, lost_events(taker.listing), list(taker.listing.bases))):
+                damage, examined = tuple(conclude(taker.target) if taker.check.damaged or state[1] else ()), state
+                for message in damage:
+                    logger.warning("%s", message)
+            write_record(directory, address, again_seconds, taker.kms_keys, taker.check.read_at, damage)
+        except (BorealError, OSError) as error:  # the backup itself is valid
             logger.warning("could not record the backup in the node's data directory: %s", explain(error))
 
     return record
@@ -218,7 +246,7 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopped.set())
     sdnotify.SystemdNotifier().notify("READY=1")
-    bases = BaseKeeper(stopped)
+    bases = BaseKeeper(stopped, scrubs=True)
     is_last = is_failing = False
     noted_at = time.monotonic()
     while not is_last:
@@ -229,11 +257,12 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
             if is_last:  # The node may have acknowledged commits that are not in its event log yet.
                 taker.advance_to_now()
             else:
-                taker.advance()
+                if not taker.has_only_leases(0):
+                    taker.advance()
                 bases.poll(taker)
         except (OtherHistory, OtherRecipients):
             raise
-        except (BackupError, OSError) as error:
+        except (BackupError, CorruptData, OSError) as error:  # the node repairs a damaged record of its journal
             if is_last:
                 raise
             if not is_failing:
@@ -252,12 +281,13 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
 @_target
 @json_option
 def list_backup(address: str, as_json: bool) -> None:
-    """Show the time ranges that can be restored."""
+    """Show the time ranges that can be restored, and when the backup was last read in full."""
     from deploy.server.backup.listing import exact_time
-    from deploy.server.backup.prune import describe_unrestorable_end, encryption_state, read_backup, spans
+    from deploy.server.backup.prune import encryption_state, spans
+    from deploy.server.backup.scrub import describe_losses, read_sound
 
-    listing = read_backup(target := open_backup(address))
-    found = spans(listing)
+    listing, check = read_sound(target := open_backup(address))
+    found, losses = spans(listing), describe_losses(target, listing, check)
     byte_count = sum([item.byte_count for item in target.items("")])
     if as_json:
         report = {
@@ -266,6 +296,8 @@ def list_backup(address: str, as_json: bool) -> None:
             "pieces": len(listing.segments),
             "bytes": byte_count,
             "unencrypted": encryption_state(listing)[1],
+            "read_at": check.read_at or None,
+            "damage": losses,
         }
         click.echo(json.dumps(report))
         return
@@ -273,9 +305,16 @@ def list_backup(address: str, as_json: bool) -> None:
         click.echo("nothing can be restored")
     for span in found:
         since = exact_time(span.since_us) if span.since_us else "the first transaction"
-        click.echo(f"restorable from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})")
-    if problem := describe_unrestorable_end(listing):
-        click.echo(f"warning: {problem}")
+        claim = "restorable" if check.read_at else "unverified"
+        click.echo(f"{claim} from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})")
+    if check.read_at:
+        click.echo(
+            f"last read in full at {exact_time(round(check.read_at * 1e6))}; later objects when they were written"
+        )
+    else:
+        click.echo("never read in full: `boreal data backup scrub TARGET` does that")
+    for loss in losses:
+        click.echo(f"warning: {loss}")
     for base in listing.bases:
         kind = "base snapshot by range" if base.is_by_range else "base snapshot"
         click.echo(f"{kind} at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
@@ -306,12 +345,39 @@ def verify_backup(address: str, key: Path | None) -> None:
 
     If an object is damaged or events are missing, the command says so and exits with status 1.
     """
+    from deploy.server.backup.checks import record_damage
     from deploy.server.backup.prune import verify
+    from deploy.server.backup.target import DamagedObject, Missing, Unreadable
 
-    with progress_bars() as progress:
-        listing = verify(open_backup(address, key=key).with_kms_keys(), progress)
+    target = open_backup(address, key=key).with_kms_keys()
+    try:
+        with progress_bars() as progress:
+            listing = verify(target, progress)
+    except (DamagedObject, Unreadable) as error:
+        # The checksum decides, because the writer will replace and delete what is recorded.
+        if not isinstance(error, Missing) and not all(map(target.is_intact, error.names)):
+            target.damaged.update(error.names)
+            record_damage(target)
+        raise
     click.echo(f"verified: {len(listing.segments)} journal segments, {len(listing.bases)} base snapshots")
     _show_encryption(listing)
+
+
+@backup.command("scrub")
+@_target
+def scrub_backup(address: str) -> None:
+    """Check the checksum of every object, without the secret key.
+
+    The result is stored in the backup, and its writer then repairs what it can. If something cannot be restored, the
+    command says so and exits with status 1.
+    """
+    from deploy.server.backup.scrub import describe_losses, read_all, read_sound
+    from deploy.server.backup.threads import finish
+
+    check = finish(read_all(target := open_backup(address)))
+    if losses := describe_losses(target, *read_sound(target)):
+        raise CommandError("; ".join(losses), "The next backup repairs what its node's journal and tables allow.")
+    click.echo(f"read in full: {len(check.damaged)} objects are damaged, and nothing is lost")
 
 
 @backup.command("expire")
