@@ -289,7 +289,8 @@ class Archiver:
     @property
     def _may_write(self) -> bool:
         """Check whether the member may repair the archive. In a fleet, only its host can allow that."""
-        return self._is_uploader() or not self._is_hosted
+        is_own = self._writer is not None  # which refuses the archive of another database
+        return is_own and (self._is_uploader() or not self._is_hosted)
 
     def scrub(self) -> Pass:
         """Read the archive in full, wait for its repair, and return what remains. This is a pass of the scrubber."""

@@ -102,7 +102,7 @@ RELIST_SECONDS = 60.0
 BASE_BYTES_MIN = 64 << 20
 """Below this many bytes of new events, replaying them is as fast as copying a new base snapshot."""
 KEEP_SHARE = 0.25
-"""A database that changes gets a base snapshot this share of the retention period after the last, or nothing expires."""
+"""Events expire only up to a base snapshot, so one is due after this share of the retention period."""
 TIDY_RETRY_SECONDS = (10.0, 600.0)
 """The (first, longest) pause after merging or deleting has failed."""
 OVERLAPS_MAX = 32
@@ -303,9 +303,8 @@ class BackupWriter:
         newest, place, since_us = self.newest, self._place, 0
         if newest is None or place is None or place.position > newest.last:
             return False
-        if newest.last < self._reader.first_position() or any(
-            base.position > newest.last for base in self.listing.bases
-        ):
+        is_needed = any(base.position > newest.last for base in self.listing.bases)
+        if is_needed or place.position + 1 < self._reader.first_position():
             return False
         for found in self._reader.read(place):
             for _, body in bodies_of(str(self.directory), found.record):

@@ -142,10 +142,11 @@ def _verify_segments(
 def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Segment]]:
     """Delete the objects that are needed only to restore to times before `keep_us`.
 
-    Later restore points need the newest base snapshot at or before `keep_us` and everything after it. That snapshot is read
-    back first, and a damaged one does not count. Without such a snapshot, only abandoned snapshot files are deleted. Base snapshots are deleted first and then segments, each oldest
-    first, so that the remainder is restorable wherever the deletion is interrupted. Files go last, if no remaining
-    manifest names them. Those since the newest base snapshot stay, so that the next one can resume.
+    Later restore points need the newest sound base snapshot at or before `keep_us`, which is read back first, and
+    everything after it. Without such a snapshot, only abandoned snapshot files are deleted. Base snapshots are deleted
+    first and then segments, each oldest first, so that the remainder is restorable wherever the deletion is
+    interrupted. Files go last, if no remaining manifest names them. Those since the newest base snapshot stay, so that
+    the next one can resume.
 
     Args:
         keep_us: Commit timestamp in microseconds since the Unix epoch.

@@ -86,9 +86,8 @@ def describe_losses(target: EncryptingTarget, listing: Listing, check: Check) ->
     """Return a message for each damage that no other object makes up for. The arguments are from `read_sound`."""
     messages, damaged = [], check.damaged
     for first, last in lost_events(listing):
-        names = [
-            each.name for each in listing.spare if each.name in damaged and first <= each.last and each.first <= last
-        ]
+        objects = [each.name for each in listing.spare if first <= each.last and each.first <= last]
+        names = sorted(damaged.intersection(objects))
         cause = f"{target}/{names[0]} is damaged" if names else f"an object of {target} is missing"
         messages.append(f"the transactions at positions {first} to {last} are lost, because {cause}")
     for base in listing.damaged_bases:

@@ -16,9 +16,9 @@ commits, so this may commit an empty transaction.
 clusters share, the largest journal therefore shrinks first. To meet that limit, the member shortens the conflict window
 (`Replica.commit_floor`), and as a last resort invalidates lagging slots.
 
-**With an archive,** events stay until it has them, and are read back just before they are removed. If the nodes can read it, its manifests
-replace the base snapshot, the default age limit is a day, and slots and storage nodes that hold too much of the disk
-are left to fetch their events from it.
+**With an archive,** events stay until it has them, and its copy is read back just before they are removed. If the nodes
+can read it, its manifests replace the base snapshot, the default age limit is a day, and slots and storage nodes that
+hold too much of the disk are left to fetch their events from it.
 
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.

@@ -308,9 +308,7 @@ def list_backup(address: str, as_json: bool) -> None:
         claim = "restorable" if check.read_at else "unverified"
         click.echo(f"{claim} from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})")
     if check.read_at:
-        click.echo(
-            f"last read in full at {exact_time(round(check.read_at * 1e6))}; later objects when they were written"
-        )
+        click.echo(f"last read in full at {exact_time(round(check.read_at * 1e6))}; newer objects were read back once")
     else:
         click.echo("never read in full: `boreal data backup scrub TARGET` does that")
     for loss in losses:

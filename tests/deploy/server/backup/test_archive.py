@@ -32,7 +32,7 @@ from deploy.server.backup.listing import EVENTS, FILES, Base, segment_stem
 from deploy.server.backup.manifests import read_manifest
 from deploy.server.backup.prune import expire, expire_erased, predates_erasure, read_backup, verify
 from deploy.server.backup.replay import backup_events
-from deploy.server.backup.segments import next_segment, segment_bytes
+from deploy.server.backup.segments import next_segment, put_segment, segment_bytes
 from deploy.server.backup.target import BackupError, BrokeredTarget, DirectoryTarget, OtherHistory, open_target
 from deploy.server.config import Config
 from deploy.server.debug.node_state import shown_settings
@@ -218,9 +218,9 @@ def test_a_member_relies_only_on_an_archive_that_it_can_use(
         until(lambda: member.held_after)
         assert member.address_for(position) == ("" if case == "password" else address)
         if case == "failing":
-            monkeypatch.setattr(target, "items", Mock(side_effect=BackupError("no such bucket")))
+            monkeypatch.setattr(EncryptingTarget, "items", Mock(side_effect=BackupError("no such bucket")))
         elif case == "other key":
-            monkeypatch.setattr(target, "kms_keys", lambda: ("file:old",))
+            monkeypatch.setattr(EncryptingTarget, "kms_keys", lambda _: ("file:old",))
             for module in (archiver, create):
                 monkeypatch.setattr(module, "kms_key_of", lambda _: "file:new")
         elif case != "password":
@@ -270,7 +270,7 @@ def test_a_replay_does_not_continue_with_the_events_of_another_database(server: 
         pass
     BackupWriter(opened(tmp_path / "own"), server.data).advance_to_now()  # waits for the journal's files
     assert (found := next_segment(reader, begin := reader.boundary_before(foreign.last + 1)))
-    target.put_checked(segment_stem(found[0]), "", segment_bytes(reader, begin, found[1]))
+    put_segment(target, found[0], segment_bytes(reader, begin, found[1]))
     with pytest.raises(CorruptData, match="different databases"):
         list(backup_events(target, 0, last, tmp_path))
 

@@ -165,18 +165,30 @@ def _empty(path: Path) -> None:
 
 @pytest.mark.parametrize("damage", [_flip, _cut, _empty, Path.unlink])
 @pytest.mark.parametrize("place", ["events/*", "files/*", "bases/*/manifest*", "boreal-backup.json"])
-def test_a_damaged_object_is_refused_by_name(
-    copied: Path, tmp_path: Path, damage: Callable[[Path], None], place: str
+def test_a_damaged_object_is_named_and_avoided(
+    history: History,
+    copied: Path,
+    tmp_path: Path,
+    caplog: pytest.LogCaptureFixture,
+    damage: Callable[[Path], None],
+    place: str,
 ) -> None:
     """Only base snapshot files are deleted here. `test_missing_objects` covers other missing objects."""
     files = sorted(copied.glob(place))
-    damaged = max(files, key=lambda each: each.stat().st_size) if place == "files/*" else files[len(files) // 2]
+    damaged = max(files, key=lambda each: each.stat().st_size) if place == "files/*" else files[min(1, len(files) - 1)]
     if damage is Path.unlink and place != "files/*":
         return
     damage(damaged)
-    for attempt in (lambda: restored(copied, tmp_path / "data"), lambda: verify(opened(copied), silent)):
-        with pytest.raises((BackupError, CorruptData), match=re.escape(damaged.name)):
-            attempt()
+    with pytest.raises((BackupError, CorruptData), match=re.escape(damaged.name)):
+        verify(opened(copied), silent)
+    if place == MARK:  # only a scrub leaves a copy of it
+        with pytest.raises(BackupError, match=MARK):
+            restored(copied, tmp_path / "data")
+        return
+    found = restored(copied, tmp_path / "data")
+    assert found.hash == history.hashes[ROWS + 2]
+    assert damaged.name in caplog.text
+    assert (found.first > 1) == ("was not restored" in caplog.text) == (place == "events/*")
 
 
 def test_missing_objects(copied: Path, tmp_path: Path, history: History) -> None:
@@ -298,7 +310,11 @@ def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
     files = [path for path in target.rglob("*") if path.is_file()]
     assert not any(b"secret" in path.read_bytes() for path in files)
     [base] = read_backup(opened(target)).bases
-    assert {path for path in files if path.suffix != ".age"} == {target / MARK, target / base.manifest}
+    assert {path for path in files if path.suffix != ".age"} == {
+        target / MARK,
+        target / base.manifest,
+        *target.glob("checks/*"),
+    }
     assert run_boreal("restore", target, "--data", tmp_path / "restored", "--key", tmp_path / "key").returncode == 0
     for directory in (target, server.data, tmp_path / "restored"):
         paths = [path for path in (directory, *directory.rglob("*")) if path.name != "backup.json"]
@@ -326,16 +342,13 @@ def test_a_running_backup_notices_that_the_target_is_encrypted_now(history: Hist
 
 
 def test_no_plaintext_is_in_a_temporary_file(history: History, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Search all named and unnamed temporary files each time an object is stored or verified."""
-    temporary = tmp_path / "temporary"
-    temporary.mkdir()
-    monkeypatch.setattr(tempfile, "tempdir", str(temporary))
+    """Search all unnamed files each time an object is stored or verified. The system's directory cannot be used."""
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
     searched = []
 
     def search(*_: object) -> None:
-        assert list(temporary.iterdir()) == []  # no named files, so a killed process leaves none behind
         for path in Path("/proc/self/fd").iterdir():
-            if str(temporary) in os.path.realpath(path):
+            if os.path.realpath(path).startswith((f"{history.data}/#", "/memfd:boreal")):
                 searched.append(path)
                 content = path.read_bytes()  # compression would hide the rows from a search
                 assert content.startswith((b"age-encryption.org/", b"{")) or not content
@@ -348,7 +361,7 @@ def test_no_plaintext_is_in_a_temporary_file(history: History, tmp_path: Path, m
     target = Searching(new_target(history, tmp_path / "sealed"))
     BackupWriter(EncryptingTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
     verify(EncryptingTarget(target, (), read_identities(tmp_path / "key")), search)
-    assert len(searched) >= 3
+    assert len(searched) >= 2
 
 
 @pytest.mark.parametrize("damage", [_flip, _cut, _empty])
