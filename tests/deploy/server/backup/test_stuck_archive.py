@@ -241,12 +241,14 @@ def test_a_large_transaction_over_a_slow_link(tmp_path: Path, byte_count: int, l
         with server:
             commit(server, "CREATE TABLE t (n integer)")
             began = time.monotonic()
-            copy_random(server, byte_count)
-            position, committed_at = commit(server), time.monotonic()
+            position = copy_random(server, byte_count)
+            committed_at = time.monotonic()
             assert server.process is not None
             commit_bytes = peak_bytes(server.process.pid)
             while not target.items(EVENTS) or read_backup(target).segments[-1].last < position:
                 time.sleep(1)
+            position = commit(server)  # which follows only when the transaction has been read back
+            until(lambda: read_backup(target).segments[-1].last >= position)
             archived_at, node_bytes = time.monotonic(), peak_bytes(server.process.pid)
             server.kill()
 
