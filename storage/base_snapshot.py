@@ -9,7 +9,7 @@ own storage view and is written at different times, so damage to one leaves the 
 branch, and a node that is short of disk space (`share`).
 
 No query reads it, and it is open only while it applies events. It keeps only the state from which the journal's
-retained history starts: one version of each row. A copy of it replaces a damaged storage view (`restore`), and is sent
+retained history starts: one version of each row. A copy of it replaces a damaged storage view, and is sent
 to members that need events that no member retains. It has the bounds of the node's storage view, so on a member without
 tables it has only the system keys.
 """
@@ -80,25 +80,6 @@ def advance(base: StorageView, events: Iterable[Event], position: int, horizon: 
     base.apply(waiting)
     while base.collect(horizon, COLLECT_KEYS):
         yield
-
-
-def restore(base: Path, view: Path) -> None:
-    """Replace the storage view in directory `view` with a copy of the base snapshot in directory `base`.
-
-    The base snapshot holds the state produced by the events removed from the journal. If there is none, the storage
-    view is only deleted.
-
-    A crash during the call leaves either no storage view or the previous one. The next startup then finds that it needs
-    events that have been removed, and calls this function again.
-    """
-    copy = view.with_name(f"{view.name}.new")
-    shutil.rmtree(copy, ignore_errors=True)
-    if base.exists():
-        copy_durably(base, copy)
-    shutil.rmtree(view, ignore_errors=True)
-    if base.exists():
-        copy.rename(view)
-        fsync_directory(view.parent)
 
 
 async def rebuild(base: Path, view: StorageView) -> None:

@@ -6,7 +6,7 @@
 
 The journal is the write-ahead log. Every batch includes the frontier that it reaches, so after a crash the storage view
 is exactly at the frontier of its last flushed memtable and requests the later events from the feed. A storage view is
-never repaired: opening a damaged or foreign directory raises CorruptData, and the caller deletes it and replays.
+never repaired: opening a damaged or foreign directory raises CorruptData, and the caller builds a new one.
 
 **Write batching.** Several events are written to RocksDB together, because a batch of one row costs almost as much as a
 batch of ten. Buffered events are written soon after they exceed `_WAITING_WRITES` writes, or when a reader needs more
@@ -51,7 +51,7 @@ from storage.catalog.databases import Catalogs
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
 from storage.encoding.large_values import MARK
-from storage.encoding.versions import SENTINEL, stored_under, write_batch
+from storage.encoding.versions import SENTINEL, ViewUnavailable, is_corruption, stored_under, write_batch
 from storage.fork_pin import ForkPin
 from storage.mvcc import version_archive
 from storage.mvcc.catalog_history import CATALOG_PREFIX, CatalogHistory
@@ -151,6 +151,7 @@ class StorageView:
 
     Raises:
         CorruptData: The directory is not a storage view, has an unknown format, lacks some of the keys, or is damaged.
+        ViewUnavailable: It cannot be read or written for another reason.
     """
 
     def __init__(
@@ -213,7 +214,9 @@ class StorageView:
         except Exception as error:  # RocksDB's get reports corruption as a plain Exception
             with suppress(Exception):  # it would only report the same damage
                 database.close()
-            raise CorruptData(f"view {path}: {error}") from error
+            is_environment = isinstance(error, OSError | MemoryError) or "IO error" in str(error)
+            kind = ViewUnavailable if is_environment and not is_corruption(error) else CorruptData
+            raise kind(f"view {path}: {error}") from error
         self.store = store = new_store(_UpToDate(self), commit_ts, cache_bytes // 8, cache_bytes * 3 // 8)
         self.sizes = new_sizes(self, self.garbage, self._row_counts, self._sizes)
         store.count_rows, store.estimate_bytes = self.sizes.rows_at, self.sizes.estimate_bytes

@@ -25,10 +25,11 @@ from rocksdict import (
 
 from journal.errors import CorruptData
 from storage.encoding.table_files import table_options
-from storage.encoding.versions import FILTERED_LENGTH, failure, read_options
+from storage.encoding.versions import FILTERED_LENGTH, ViewUnavailable, failure, is_corruption, read_options
 
 _DELETED_WINDOW = 4096
 _LAST_LEVEL = 6
+_LAZY_FILES_MAX = 20
 _OPTION_ROOM_BYTES = 4 << 20  # Changing an option writes a MANIFEST and an OPTIONS file.
 FLUSH_POLL_SECONDS = 0.02
 _FLUSH_POLLS_MAX = 150
@@ -91,20 +92,32 @@ class _OrderedDatabase:
             setattr(self, name, partial(getattr(raw, name), read_opt=read_options()))
 
 
-def open_read_only(path: Path, block_cache: Cache) -> Any:
-    """Open the present files of a database that another process writes. Raises rocksdict's plain Exception."""
+def open_read_only(path: Path, block_cache: Cache, *, is_lazy: bool = False) -> Any:
+    """Open the present files of a database that another process writes. Raises rocksdict's plain Exception.
+
+    Args:
+        is_lazy: Keep only a few table files open, and report a damaged or missing one only to the read that needs it.
+    """
     options, access = _options(block_cache, 1 << 20), AccessType.read_only(False)
     options.create_if_missing(False)
     options.set_max_file_opening_threads(1)
+    if is_lazy:
+        options.set_max_open_files(_LAZY_FILES_MAX)
+        options.set_skip_stats_update_on_db_open(True)
+        options.set_paranoid_checks(False)
     return _OrderedDatabase(Rdict(str(path), options, column_families={"default": options}, access_type=access))
 
 
 class ViewFiles:
-    """An open RocksDB database without a write-ahead log. Raises CorruptData if it cannot be opened.
+    """An open RocksDB database without a write-ahead log.
 
     Attributes:
         database: The handle. It lacks the events that the storage view buffers (`StorageView.written_database`).
         is_postponing: RocksDB starts no compactions by itself (`postpone_compactions`).
+
+    Raises:
+        CorruptData: A file is wrong or missing.
+        ViewUnavailable: The database cannot be opened for another reason.
     """
 
     def __init__(self, path: Path, block_cache: Cache, write_buffer_bytes: int) -> None:
@@ -113,12 +126,15 @@ class ViewFiles:
         self.is_postponing = False
         self._reclaim_count = 0  # of running calls of `reclaim_space`
         self.options = options = _options(block_cache, write_buffer_bytes)
+        if not (path / "CURRENT").exists() and any(path.glob("*.sst")):  # RocksDB would begin anew, and delete them
+            raise CorruptData(f"view {path} has no file CURRENT")
         try:
             # Without `column_families`, an existing database is opened with the options in its own options file and an
             # 8 MiB cache.
             self.database: Any = _OrderedDatabase(Rdict(str(path), options, column_families={"default": options}))
         except Exception as error:
-            raise CorruptData(f"view {path} cannot be opened: {error}") from error
+            kind = CorruptData if is_corruption(error) else ViewUnavailable
+            raise kind(f"view {path} cannot be opened: {error}") from error
         write_options: Any = WriteOptions()
         write_options.disable_wal = True
         self.database.raw.set_write_options(write_options)

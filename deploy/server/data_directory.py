@@ -96,6 +96,15 @@ def lock(directory: Path) -> Iterator[None]:
         yield
 
 
+def salvage_advice(directory: Path) -> str:
+    """Return what an operator can do about a member's data directory with which the node cannot start."""
+    salvage = shlex.join(["boreal", "data", "salvage", "NEW_DIRECTORY", "--from", str(directory)])
+    return (
+        f"Keep the files. For a single node, restore a backup, or save what is sound with `{salvage}`. Replace a "
+        "member of a cluster as described in docs/guides/troubleshoot.md."
+    )
+
+
 def make_private(directory: Path) -> None:
     """Set mode 0700 on the subdirectories that hold table data, regardless of the data directory's own mode."""
     for name in ("journal", "view", "base", "ranges"):

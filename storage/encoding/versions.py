@@ -11,6 +11,8 @@ read then continues with an iterator that ends where its keys end (`iterator_bel
 
 from __future__ import annotations
 
+import errno
+import os
 import struct
 from collections.abc import Iterator
 from pathlib import Path
@@ -42,6 +44,7 @@ AREAS = (b"", ARCHIVE_PREFIX, VALUES_PREFIX)
 """What may precede a table's keys. Code that deletes or copies a key range must do so under each."""
 
 SKIPPED_MAX = 32
+_ENDED_EARLY = "before the end of the view"
 
 FILTERED_LENGTH = keys.PREFIX_LENGTH + 16
 """How many leading bytes of each stored key are in its file's Bloom filter: those of a key that is one uuid."""
@@ -61,17 +64,41 @@ FILTERED = read_options(skipped_max=SKIPPED_MAX, uses_filters=True)
 
 
 class DamagedView(CorruptData):
-    """A file of a storage view is corrupt or unreadable. The storage view must be deleted and rebuilt by replay."""
+    """A file of a storage view is corrupt or unreadable. If that is confirmed, the storage view is rebuilt."""
 
     @property
     def is_proven(self) -> bool:
         """Check whether RocksDB reported corruption (a checksum mismatch), which the reader cannot have caused."""
-        return "Corruption" in str(self)
+        return is_corruption(self)
+
+    @property
+    def may_be_transient(self) -> bool:
+        """Check whether the error may be that of a single read, so that the files may still be sound."""
+        return not self.is_proven and ("IO error" in str(self) or _ENDED_EARLY in str(self))
+
+
+class ViewUnavailable(NodeFatal):
+    """A storage view cannot be opened because of a lock, a permission, a shortage or a failed read. It is unchanged."""
+
+    next_step = "Nothing has been deleted. Remove the cause, and start the node again."
+
+
+def is_corruption(error: BaseException) -> bool:
+    """Check whether an error of RocksDB, which has no error codes, proves that a file is wrong or missing."""
+    text = str(error)
+    if "IO error" in text:  # RocksDB also calls it corruption if it cannot open a file, whatever the reason
+        return os.strerror(errno.ENOENT) in text
+    return "Corruption" in text
+
+
+def is_read_error(error: BaseException) -> bool:
+    """Check whether an error of RocksDB or Python comes from the disk. Only its repetition proves damage."""
+    return any(os.strerror(number) in str(error) for number in (errno.EIO, errno.EBADMSG))
 
 
 def failure(path: Path, error: Exception) -> NodeFatal:
     """Convert a RocksDB write error to DamagedView for corruption, or else NodeFatal (e.g. a full disk)."""
-    kind = DamagedView if str(error).startswith("Corruption") else NodeFatal
+    kind = DamagedView if is_corruption(error) else NodeFatal
     return kind(f"view {path}: {error}")
 
 
@@ -99,7 +126,7 @@ def damage(database: Any, stored: bytes) -> DamagedView:
     if iterator.valid():
         iterator.next()
     check(iterator, database)
-    return DamagedView(f"view {database.path()}: a scan ended in {stored[:6].hex()}, before the end of the view")
+    return DamagedView(f"view {database.path()}: a scan ended in {stored[:6].hex()}, {_ENDED_EARLY}")
 
 
 def iterator_below(database: Any, high: bytes) -> Any:
@@ -180,5 +207,5 @@ def key_of(iterator: Any, database: Any) -> bytes:
     key = iterator.key()
     if key is None:
         check(iterator, database)
-        raise DamagedView(f"view {database.path()}: a key is missing before the end of the view")
+        raise DamagedView(f"view {database.path()}: a key is missing {_ENDED_EARLY}")
     return bytes(key)

@@ -9,7 +9,8 @@ old one keeps serving, and a merge builds one from two. Splits, merges, moves an
 and none has a state to recover after a crash.
 
 A view that is damaged, or whose next events neither a member nor the archive has, is replaced like a missing one, and
-the node's other ranges do not notice. It stays on disk until its replacement is current.
+the node's other ranges do not notice. It stays on disk until its replacement is current. If the scrub has found the
+damage, the view also serves reads until then.
 
 The map alone never justifies a deletion: it calls a replica serving for some time after its node has died, and forever
 if it was the last. The node therefore asks the others (`SERVED`). They answer only for ranges that their own map gives
@@ -19,9 +20,7 @@ them, so two nodes cannot each rely on the other's copy.
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
-import os
 import shutil
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Sequence
@@ -42,6 +41,7 @@ from journal.remote.client import EventsUnavailable, JournalClient
 from journal.remote.messages import TRANSACTION_ID
 from storage.base_snapshot import link_files
 from storage.encoding.bounds import NO_KEYS, Bounds
+from storage.encoding.versions import is_corruption, is_read_error
 from storage.maintenance import COLLECT_SECONDS, maintain
 from storage.mvcc.derived_indexes import derived_until
 from storage.optimizations import ENABLED
@@ -87,8 +87,6 @@ WRITE_BUFFER_BYTES = 16 << 20
 MEMORY_BYTES_MIN = 32 << 20
 """Allowance, beyond their shares of `cache_bytes`, for all memtables and for all caches of recent writes."""
 
-_SHORTAGES = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
-
 logger = logging.getLogger(__name__)
 
 
@@ -118,6 +116,7 @@ class _Replica:
         self.is_checked = False  # its last event is known to be the journal's
         self.is_current = False
         self.is_outdated = False  # no member has its next events
+        self.is_damaged = False  # it serves reads, but is no source for other replicas
         self.dealer: Dealer | None = None
         self.load = LoadMeter()
         self.unwanted_ticks = 0
@@ -125,6 +124,11 @@ class _Replica:
         self.middle_size_bytes = 0  # the size at which the last search for the middle key began
         self.middle_search: asyncio.Task[None] | None = None
         self.tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def is_sound(self) -> bool:
+        """Check whether the view is current, and has no known damage."""
+        return self.is_current and not self.is_damaged
 
 
 class StorageNode:
@@ -192,7 +196,7 @@ class StorageNode:
         """Open the views on disk and start following the journal. They catch up after the call has returned.
 
         Raises:
-            NodeFatal: A view cannot be opened for lack of disk space, memory or file descriptors.
+            NodeFatal: A view cannot be opened for a reason other than damage, such as a lack of disk space.
         """
         system_view = self._system_view
         for path in self._files.find(".foreign"):  # the last start may have been with the wrong cluster
@@ -252,6 +256,17 @@ class StorageNode:
         else:
             self._lifetime.fail(error)
 
+    def replace_damaged(self, view: StorageView) -> None:
+        """Build a new replica for a view in which the scrub has found damage. The view stays open until then."""
+        if (replica := self._replicas.get(view)) is not None:
+            replica.is_damaged = True
+            self._changed.set()
+
+    @property
+    def unreadable(self) -> list[Path]:
+        """Return the directories of damaged views that are closed, and are kept until their ranges are served."""
+        return self._damaged.copy()
+
     @property
     def room_bytes(self) -> int:
         """Return how much more the disk can take before its reserve, once the memtables have been written."""
@@ -264,8 +279,9 @@ class StorageNode:
         reports = []
         if self._prefixes[0] is not (catalogs := self._system_view.catalogs):
             self._prefixes = catalogs, range_sizes.live_prefixes(catalogs)
+        being_replaced = {view.bounds for view, replica in self._replicas.items() if replica.is_damaged}
         for view, replica in [*self._replicas.items()]:
-            if replica.is_outdated:
+            if replica.is_outdated or (view.bounds in being_replaced and not replica.is_damaged):
                 continue
             try:
                 size, load_key = range_sizes.size_bytes(view), replica.load.dividing_key(view)
@@ -291,7 +307,7 @@ class StorageNode:
 
     def _served(self) -> list[Bounds]:
         """Return the ranges that the map gives to this node, and that a current view covers."""
-        current = {view.bounds for view, replica in self._replicas.items() if replica.is_current}
+        current = {view.bounds for view, replica in self._replicas.items() if replica.is_sound}
         return [bounds for bounds in self._wanted() if bounds in current or self._covering(bounds) is not None]
 
     async def _find_middle(self, replica: _Replica) -> None:
@@ -308,13 +324,11 @@ class StorageNode:
 
     def _covering(self, bounds: Bounds) -> StorageView | None:
         """Return the narrowest current view that covers the bounds, or None."""
-        return next(
-            (view for view in self.views if view.bounds.covers(bounds) and self._replicas[view].is_current), None
-        )
+        return next((view for view in self.views if view.bounds.covers(bounds) and self._replicas[view].is_sound), None)
 
     def _pieces(self, bounds: Bounds) -> list[tuple[StorageView, Bounds]]:
         """Return current views that together have these keys, each with its part, in key order, or [] if some lack."""
-        current = [view for view in self.views if self._replicas[view].is_current and view.bounds.overlaps(bounds)]
+        current = [view for view in self.views if self._replicas[view].is_sound and view.bounds.overlaps(bounds)]
         pieces, low = [], bounds.low
         while low < bounds.high:
             having = [view for view in current if view.bounds.low <= low < view.bounds.high]
@@ -351,12 +365,12 @@ class StorageNode:
             view = self._open(path)
             for _ in view.trim(max(view.bounds.low, FIRST_KEY), min(view.bounds.high, END_KEY)):
                 pass
-        except CorruptData as error:
+        except NodeFatal as error:
             if view is not None:
                 with suppress(NodeFatal):
                     view.close()
-            if any(os.strerror(number) in str(error) for number in _SHORTAGES):
-                raise NodeFatal(str(error)) from None
+            if not (isinstance(error, CorruptData) or is_read_error(error)):
+                raise
             logger.error("%s; keeping it until its range has been copied again", error)
             self._damaged.append(path)  # not renamed, so that the next start tries again
         else:
@@ -602,7 +616,9 @@ class StorageNode:
             for bounds, build in [*self._builds.items()]:
                 if build.done() or bounds not in wanted:
                     self._builds.pop(bounds).cancel()
-            present = {view.bounds for view, replica in self._replicas.items() if not replica.is_outdated}
+            present = {
+                view.bounds for view, each in self._replicas.items() if not (each.is_outdated or each.is_damaged)
+            }
             for bounds in wanted:
                 if bounds not in present and bounds not in self._builds:
                     self._builds[bounds] = self._spawn(self._build(bounds))
@@ -627,7 +643,7 @@ class StorageNode:
             The ranges that other nodes must confirm before more views can be deleted.
         """
         current = {
-            view.bounds: view for view, each in self._replicas.items() if each.is_current and view.bounds in wanted
+            view.bounds: view for view, each in self._replicas.items() if each.is_sound and view.bounds in wanted
         }
         unconfirmed: dict[KeyRange, None] = {}
 
@@ -639,7 +655,7 @@ class StorageNode:
             covered = {
                 each.low
                 for view, replica in (self._replicas.items() if others else ())
-                if replica.is_current and view.bounds != (low, high) and Bounds(low, high).covers(view.bounds)
+                if replica.is_sound and view.bounds != (low, high) and Bounds(low, high).covers(view.bounds)
                 for each in self.range_map.overlapping(*view.bounds)
                 if view.bounds.covers(Bounds(each.low, each.high))
             }
@@ -699,7 +715,7 @@ class StorageNode:
                     shutil.rmtree(path)
                 if isinstance(error, CorruptData):
                     skipped += 1
-                    if source is not None and "Corruption" in str(error):
+                    if source is not None and is_corruption(error):
                         self._on_error(source, error)  # it has the same files
             except asyncio.CancelledError:
                 shutil.rmtree(path, ignore_errors=True)

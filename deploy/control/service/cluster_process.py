@@ -84,8 +84,7 @@ from deploy.server.node.process import prepare_process, tune_garbage_collection,
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
-from journal.errors import BorealError, CorruptData, DirectoryLost, HistoryDiffers, MemberRemoved
-from journal.feeds.base_transfer import BaseReceived
+from journal.errors import BorealError, CorruptData, DirectoryLost, HistoryDiffers, MemberRemoved, RestartWanted
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
 from journal.system import private_bytes
@@ -165,7 +164,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         if not process.moved.may_forward:
             await process.moved.finish()
         is_forwarding = bool(process.moved)
-    except BaseReceived:  # the next process installs the tables that another member has sent
+    except RestartWanted:  # the next process installs the tables that the node has received or rebuilt
         wake_at = time.time()
     except MemberRemoved as error:
         logger.info("the member has stopped: %s", error)

@@ -36,7 +36,8 @@ from typing import NamedTuple, Protocol
 
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.space_recovery import SpaceRecovery
-from deploy.server.data.view_consumer import ARCHIVED_NAME, archive_of
+from deploy.server.data.view_consumer import archive_of
+from deploy.server.data.view_rebuild import ARCHIVED_NAME
 from journal.durable_files import replace_file
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
@@ -45,6 +46,7 @@ from journal.runtime.replica import Replica
 from storage.base_snapshot import advance, discard, link_files, open_base, rebuild, remove_unfinished
 from storage.encoding.bounds import ALL_KEYS
 from storage.erasure import erase_view, erased_us
+from storage.file_check import stored_frontier
 from storage.ranges.range_map import DURABLE_EVENTS_MIN, MapFollower, RangeMap
 from storage.store import NEWEST
 from storage.view import StorageView
@@ -196,6 +198,7 @@ class Retention:
         recovery: Provides the base snapshot when the disk has no room to advance it.
         disk: Limits the journal's size, unless it is None.
         give_up_slots: Starts invalidating the slots that need events from before a timestamp (µs).
+        suspect_base: Starts a check of the base snapshot.
     """
 
     recovery: SpaceRecovery | None = None
@@ -221,6 +224,7 @@ class Retention:
         self._view_retention_us = view_retention_us
         self._slots_lsn = slots_lsn
         self.give_up_slots: Callable[[int], None] = lambda _: None
+        self.suspect_base: Callable[[], None] = lambda: None
         self._held_by = ""
         self._base_lock = asyncio.Lock()
         self._lent_until: dict[str, float] = {}  # by borrower
@@ -472,6 +476,28 @@ class Retention:
                 yield f"the base snapshot, which could not be updated: {error}"
                 await asyncio.sleep(RETRY_SECONDS)
 
+    @property
+    def is_base_in_use(self) -> bool:
+        """Check whether the base snapshot is being updated, or read by another process or member."""
+        return self._base_lock.locked()
+
+    async def repair_base(self, damage: str, require_room: Callable[[], None]) -> None:
+        """Replace the base snapshot with a copy of the storage view if it has `damage`, or is missing or outdated.
+
+        Raises:
+            BorealError, OSError: That has failed, or `require_room` has raised. The base snapshot is unchanged.
+        """
+        async with self._base_lock:
+            first = self._log.first_position
+            if self._view is None or archive_of(self._path.parent) or (first == 1 and not self._path.exists()):
+                return
+            if not damage and (not self._path.exists() or stored_frontier(self._path).position < first - 1):
+                damage = f"{self._path} is missing, or ends before the journal begins"
+            if damage:
+                logger.error("%s; rebuilding the base snapshot from the storage view", damage)
+                require_room()
+                await rebuild(self._path, self._view)
+
     def set_age(self, age_us: int) -> None:
         """Change the age limit of a node that was started with one."""
         self._limits = self._limits._replace(age_us=age_us)
@@ -494,6 +520,8 @@ class Retention:
         """
         if self._base_lock.locked() or not (self._path.exists() or archive_of(self._path.parent)):
             raise NotReady("the base snapshot is busy or does not exist")
+        if borrower in self._lent_until:  # it may have rejected the previous copy as damaged
+            self.suspect_base()
         async with self._base_lock:
             try:
                 path = self._path
@@ -579,13 +607,13 @@ class Retention:
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "
                     f"{self._log.first_position}"
                 )
-            await _run_paced(advance(base, self._log.verified_events(), beginning.position, horizon))
+            await run_paced(advance(base, self._log.verified_events(), beginning.position, horizon))
             await base.flush_async()
         finally:
             base.close()
 
 
-async def _run_paced(work: Iterator[None]) -> None:
+async def run_paced(work: Iterator[None]) -> None:
     """Run `work` step by step, pausing so that it uses about `LOOP_SHARE` of the event loop's time."""
     began = time.monotonic()
     for _ in work:

@@ -31,7 +31,7 @@ from journal.event import Event
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import real_environment
-from storage.base_snapshot import restore
+from storage.base_snapshot import copy_durably
 from storage.comparison import Difference, apply_all, compare, contents, miscounts
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS
 from storage.ranges.range_map import range_name
@@ -241,8 +241,8 @@ def _verify(directory: Path, fetch_base: FetchBase | None) -> Report:
             require_history(
                 log, fetch_base(address, view.bounds, fresh, first, last if last >= first else log.position)
             )
-        else:
-            restore(directory / BASE_NAME, fresh)
+        elif (directory / BASE_NAME).exists():
+            copy_durably(directory / BASE_NAME, fresh)
         replayed = StorageView(fresh, bounds=view.bounds)
         for _ in replayed.trim(*view.bounds):  # the member may have been killed while it gave up its tables
             pass

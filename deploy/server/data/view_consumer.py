@@ -3,8 +3,9 @@
     event log ──▶ storage view                      missing events are replayed
     base snapshot ──▶ storage view ◀── event log    rebuild, if it is damaged or needs removed events
 
-A storage view is never repaired, and is never trusted again once damage has been detected. The node then leaves a
-marker file in the data directory, and the next start rebuilds the storage view.
+A storage view is never repaired. A node that meets damage leaves a marker file and stops, and the next start builds a
+new storage view next to the old one (`deploy.server.data.view_rebuild`). After a mere read error, it first reads all
+files again. A storage view that has transactions which the journal lacks is never replaced: the node refuses to start.
 
 **A change of roles.** A member without tables has only the system keys in its storage view and its base snapshot. A
 full member gives up its tables when it starts as one, first in the storage view and then in the base snapshot. So after
@@ -14,27 +15,42 @@ a crash in between, either role finds what it needs, and a member with a whole s
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
-import os
 import shutil
 import time
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 
 from deploy.server.data.erasure import ERASED_NAME, load_finished
+from deploy.server.data.view_rebuild import (
+    ARCHIVED_NAME,
+    MARK_NAME,
+    NEW_NAME,
+    REPLACED_NAME,
+    Source,
+    ViewRebuilder,
+    declare_complete,
+    install_rebuilt,
+    is_disk_full,
+    remove_columns,
+    require_match,
+)
+from deploy.server.data.view_rebuild import BASE_NAME as BASE_NAME
+from deploy.server.data.view_rebuild import COLUMNS_NAME as COLUMNS_NAME
+from deploy.server.data.view_rebuild import VIEW_NAME as VIEW_NAME
 from journal.durable_files import fsync_directory
 from journal.environment import Disk
-from journal.errors import BorealError, CorruptData, NodeFatal
+from journal.errors import BorealError, CorruptData, HistoryDiffers, NodeFatal
 from journal.event import Event
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
 from journal.log.event_log import EventLog
 from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
-from storage.base_snapshot import COLLECT_KEYS, open_base, restore
+from storage.base_snapshot import COLLECT_KEYS, copy_durably, discard, open_base
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
-from storage.encoding.versions import DamagedView
+from storage.encoding.versions import DamagedView, ViewUnavailable, is_read_error
+from storage.file_check import check_files
 from storage.ranges.range_map import RangeMap
 from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
 
@@ -42,14 +58,7 @@ logger = logging.getLogger(__name__)
 
 WRITE_BEHIND_SECONDS = 0.001  # with one client, the next COMMIT has been sent to the other nodes by then
 SUBSCRIBE_SECONDS_MAX = 60.0
-VIEW_NAME = "view"
-BASE_NAME = "base"
-ARCHIVED_NAME = "base.archived"
-"""The file that has the address of the archive whose manifests replace the base snapshot."""
-COLUMNS_NAME = "columns"
-"""The directory of `frontend.columnar.files`."""
-_MARK = "view.damaged"
-_REPLACED_NAME = "view.replaced"
+_UNCONFIRMED = b"read error"
 
 FetchBase = Callable[[str, Bounds, Path, int, int], Frontier]
 """Creates a storage view from the archive at an address, at a position between two given ones."""
@@ -65,9 +74,13 @@ class RolesRefused(BorealError):
         self.next_step = next_step
 
 
-def mark_damaged(directory: Path) -> None:
-    """Leave a marker file that makes the next start rebuild the storage view."""
-    (directory / _MARK).touch()
+def mark_damaged(directory: Path, *, may_be_transient: bool = False) -> None:
+    """Leave a marker file that makes the next start rebuild the storage view, or first check it if that is in doubt."""
+    mark = directory / MARK_NAME
+    if may_be_transient and not mark.exists():
+        mark.write_bytes(_UNCONFIRMED)
+    elif not may_be_transient:
+        mark.write_bytes(b"")
 
 
 def archive_of(directory: Path) -> str:
@@ -84,44 +97,68 @@ def require_history(log: EventLog, fetched: Frontier) -> None:
 
 
 def install_received_base(disk: Disk, directory: Path, *, has_tables: bool = True) -> None:
-    """Install the base snapshot received from another member, if there is one.
+    """Install the base snapshot received from another member, if there is one and it is sound.
 
-    The event log is restarted at the snapshot's position and the storage view is rebuilt from the snapshot. This is
+    The event log is restarted at the snapshot's position and the storage view is replaced with a copy. This is
     crash-safe: every start repeats these steps until the marker file has been removed.
 
     Raises:
-        CorruptData, OSError: The snapshot cannot be read or installed.
+        NodeFatal, OSError: The snapshot cannot be read or installed.
     """
     beginning = read_received(disk, str(directory))
     if beginning is None:
         return
-    logger.info(
-        "restarting the journal after position %d, using a base snapshot from another member",
-        beginning.next_position - 1,
-    )
+    received, base, position = directory / RECEIVED_FILES_NAME, directory / BASE_NAME, beginning.next_position - 1
+    if received.exists():
+        try:
+            _require_sound(received, ALL_KEYS if has_tables else SYSTEM_KEYS, position)
+        except CorruptData as error:  # the hashes of the transfer say nothing about the sender's disk
+            logger.error("%s; keeping this member's files, and asking for another base snapshot", error)
+            _remove_received_marker(disk, directory)
+            shutil.rmtree(received)
+            return
+
+    logger.info("restarting the journal after position %d, using a base snapshot from another member", position)
     (directory / ERASED_NAME).unlink(missing_ok=True)  # the other member may not have finished
     begin_log(disk, str(directory / "journal" / "events"), beginning)
-    received, base = directory / RECEIVED_FILES_NAME, directory / BASE_NAME
     if received.exists():
-        shutil.rmtree(base, ignore_errors=True)
+        discard(base)
         received.rename(base)
         fsync_directory(directory)
     if base.exists():
         if not has_tables:
             _remove_tables_from(base)
-        _replace_view(directory)
+        if not install_rebuilt(directory):
+            shutil.rmtree(directory / NEW_NAME, ignore_errors=True)
+            copy_durably(base, directory / NEW_NAME)
+            declare_complete(directory / NEW_NAME)
+            install_rebuilt(directory)
+    _remove_received_marker(disk, directory)
+
+
+def _require_sound(path: Path, bounds: Bounds, position: int) -> None:
+    """Raise CorruptData unless a base snapshot can be read in full, has these keys, and has reached a position."""
+    for _ in check_files(path):
+        pass
+    with closing(open_base(path, bounds)) as base:
+        if base.frontier.position < position:
+            raise CorruptData(f"{path} is at position {base.frontier.position} instead of {position}")
+
+
+def _remove_received_marker(disk: Disk, directory: Path) -> None:
     disk.remove(str(directory / RECEIVED_NAME))
     disk.fsync_directory(str(directory))
 
 
-def _replace_view(directory: Path) -> None:
-    """Replace the storage view with a copy of the base snapshot, if there is one."""
-    _remove_columns(directory)
-    view, aside = directory / VIEW_NAME, directory / _REPLACED_NAME
-    if archive_of(directory) and view.exists() and not aside.exists():  # if the archive is gone, it is the last copy
-        logger.warning("keeping %s until the archive has replaced it; delete it if the disk cannot hold both", aside)
-        view.rename(aside)
-    restore(directory / BASE_NAME, view)
+def archive_source(directory: Path, address: str, bounds: Bounds, log: EventLog, fetch_base: FetchBase) -> Source:
+    """Return the archive at an address as a source of storage views to which the log's events can be applied."""
+
+    async def fetch(path: Path) -> None:
+        first, last = log.first_position - 1, log.position
+        require_history(log, await asyncio.to_thread(fetch_base, address, bounds, path, first, last))
+        await asyncio.to_thread(_hide_erased, path, load_finished(directory).erased_us)
+
+    return Source("the archive", fetch)
 
 
 def _hide_erased(path: Path, erased_us: int) -> None:
@@ -129,11 +166,6 @@ def _hide_erased(path: Path, erased_us: int) -> None:
     with closing(StorageView(path, bounds=NO_KEYS)) as view:
         while erased_us and (view.move() or view.collect(min(erased_us, view.snapshot + 1), COLLECT_KEYS)):
             pass
-
-
-def _remove_columns(directory: Path) -> None:
-    """Delete the saved columns. They were read from the storage view, and have any wrong rows that it had."""
-    shutil.rmtree(directory / COLUMNS_NAME, ignore_errors=True)
 
 
 def _remove_tables(view: StorageView) -> None:
@@ -171,11 +203,15 @@ class ViewConsumer:
         write_buffer_bytes: Size of a memtable.
 
     Attributes:
-        view: The storage view. `follow` may replace it with a rebuilt one.
+        rebuilder: Builds a replacement of the storage view. `follow` creates it.
+        was_rebuilt: Whether this start has replaced a storage view.
 
     Raises:
         RolesRefused: The directory has tables that the member must not give up yet.
+        ViewUnavailable: The storage view cannot be opened, for a reason other than damage.
     """
+
+    rebuilder: ViewRebuilder
 
     def __init__(
         self,
@@ -188,48 +224,82 @@ class ViewConsumer:
         self._write_buffer_bytes = write_buffer_bytes
         self._bounds = ALL_KEYS if has_tables else SYSTEM_KEYS
         self._directory = directory
+        self._path = directory / VIEW_NAME
         self._cache_bytes = cache_bytes
-        path = directory / VIEW_NAME
-        mark = directory / _MARK
-        if mark.exists():
-            logger.warning("storage view %s is marked as damaged; rebuilding it from the journal", path)
-            _replace_view(directory)
-            mark.unlink()
-        elif not path.exists():
-            _remove_columns(directory)
+        self._view: StorageView | None = None
+        self._frontier = Frontier(0, 0)  # of the storage view that was found, even if it is damaged
+
+        shutil.rmtree(directory / NEW_NAME, ignore_errors=True)
+        self.was_rebuilt = install_rebuilt(directory)
         try:
-            self.view = self._open()
-        except CorruptData as error:
-            logger.error("%s; rebuilding the storage view from the journal", error)
-            _replace_view(directory)
-            self.view = self._open()
-        if not has_tables:
-            try:
+            if self._path.exists():
+                self._open_if_sound()
+            if self._view is None:
+                remove_columns(directory)
+            if not has_tables:
                 self._give_up_tables()
-            except RolesRefused:
-                self.close()
-                raise
+        except BaseException:
+            self._abandon_view()
+            raise
+
+    @property
+    def view(self) -> StorageView:
+        """Return the storage view. Call `follow` first, which may have to create it."""
+        assert self._view is not None
+        return self._view
+
+    def _open_if_sound(self) -> None:
+        mark = self._directory / MARK_NAME
+        try:
+            try:
+                self._view = self._open()
+            except ViewUnavailable as error:
+                if not is_read_error(error):
+                    raise
+                self._check_files()
+                self._view = self._open()
+            self._frontier = self._view.frontier
+            if mark.exists():
+                if mark.read_bytes() != _UNCONFIRMED:
+                    raise CorruptData(f"storage view {self._path} is marked as damaged")
+                self._check_files()
+                mark.unlink()
+        except CorruptData as error:
+            logger.error("%s", error)
+            self._abandon_view()
+
+    def _check_files(self) -> None:
+        logger.warning("a read of the storage view has failed; checking all its files")
+        for _ in check_files(self._path):
+            pass
+
+    def _abandon_view(self) -> None:
+        """Close a storage view that will not be used."""
+        view, self._view = self._view, None
+        if view is not None:
+            with suppress(NodeFatal):  # it would only report the same damage
+                view.close()
 
     def _give_up_tables(self) -> None:
-        base = self._directory / BASE_NAME
-        if not self.view.frontier.position and base.exists():  # the base snapshot may have the only copy of the tables
-            self._restore(NO_KEYS)
-        if self.view.frontier.position and self.view.bounds == ALL_KEYS:
-            _require_replicas(self.view)
-            logger.warning("deleting this member's tables, which the storage nodes have")
-        _remove_tables(self.view)
-        _remove_columns(self._directory)
+        base, view = self._directory / BASE_NAME, self._view
+        is_decided = view is not None and view.frontier.position > 0
+        if view is not None:
+            if is_decided and view.bounds == ALL_KEYS:
+                _require_replicas(view)
+                logger.warning("deleting this member's tables, which the storage nodes have")
+            if is_decided or not base.exists():
+                _remove_tables(view)
+            else:
+                self._abandon_view()
+        remove_columns(self._directory)
         if base.exists():
             try:
-                _remove_tables_from(base)
+                with closing(open_base(base, SYSTEM_KEYS)) as opened:
+                    if not is_decided and opened.bounds == ALL_KEYS:  # it may have the only copy of the tables
+                        _require_replicas(opened)
+                    _remove_tables(opened)
             except CorruptData as error:  # `deploy.server.data.retention` rebuilds it before it removes any event
                 logger.error("%s", error)
-
-    def _restore(self, bounds: Bounds) -> None:
-        """Replace the storage view with a copy of the base snapshot, or with an empty one if there is none."""
-        self.view.close()
-        _replace_view(self._directory)
-        self.view = self._open(bounds)
 
     def _open(self, bounds: Bounds = NO_KEYS) -> StorageView:
         loop = asyncio.get_running_loop()
@@ -238,7 +308,7 @@ class ViewConsumer:
             loop.call_later(WRITE_BEHIND_SECONDS, work)
 
         return StorageView(
-            self._directory / VIEW_NAME,
+            self._path,
             bounds=bounds,
             cache_bytes=self._cache_bytes,
             write_buffer_bytes=self._write_buffer_bytes,
@@ -249,44 +319,64 @@ class ViewConsumer:
     def close(self) -> None:
         """Flush and close the storage view. On a full disk it is closed without the flush, as in a crash."""
         try:
-            self.view.close()
+            if self._view is not None:
+                self._view.close()
         except NodeFatal as error:
-            if os.strerror(errno.ENOSPC) not in str(error):  # rocksdict has no error codes
+            if not is_disk_full(error):
                 raise
             logger.warning("%s; the next start replays the unwritten events from the journal", error)
 
-    async def follow(self, replica: Replica, *, is_member: bool, fetch_base: FetchBase | None = None) -> int:
+    async def follow(self, replica: Replica, *, is_member: bool, remote: Callable[[], Sequence[Source]] = tuple) -> int:
         """Replay missing events into the storage view, subscribe it to new ones, and return the number replayed.
 
         After a crash the storage view may be ahead of the event log, because it flushes on its own schedule and the log
-        is written after the verdicts. A single node has already replayed its Raft log at this point, so there this
-        means that the log has lost events, and the storage view is rebuilt. A cluster member learns from the others
-        what is committed, and its log catches up with the storage view.
+        is written after the verdicts. The only voter has already replayed its Raft log at this point, so there this
+        means that the journal has lost transactions. Any other member learns from its peers what is committed, and its
+        log catches up with the storage view.
+
+        Args:
+            remote: See `ViewRebuilder`.
 
         Raises:
-            CorruptData: Some events are in neither the base snapshot nor the journal.
-            BorealError: The archive replaces the base snapshot, and is needed but cannot be read.
+            JournalMismatch: The tables have transactions that the journal lacks.
             RolesRefused: The member has given up its tables, and cannot rebuild them.
+            BorealError, OSError: The storage view is unusable, and `ViewRebuilder.build` has failed.
         """
-        if not self.view.bounds.covers(self._bounds):
-            self._regain_tables(replica.events.first_position)
+        directory, first = self._directory, replica.events.first_position
+        may_be_ahead = is_member and not replica.membership.is_alone
+        self.rebuilder = ViewRebuilder(directory, replica, self._bounds, remote, may_be_ahead=may_be_ahead)
+        require_match(replica, self._path, self._frontier, may_be_ahead=may_be_ahead)
+
+        if first == 1 and not (self._path.exists() or (directory / BASE_NAME).exists()):
+            (directory / MARK_NAME).unlink(missing_ok=True)
+            self._view = self._open(self._bounds)
+        elif self._view is None or self._frontier.position < first - 1:
+            await self._rebuild()
+        elif not self._view.bounds.covers(self._bounds):
+            await self._regain_tables(first)
+
+        try:
+            await self._subscribe_view(replica)
+        except DamagedView as error:  # an event may read the rows that it changes
+            if error.may_be_transient:
+                raise
+            logger.error("%s", error)
+            mark_damaged(directory)
+            await self._rebuild()
+            await self._subscribe_view(replica)
+        shutil.rmtree(directory / REPLACED_NAME, ignore_errors=True)
+        return self.view.frontier.position - (0 if self.was_rebuilt else self._frontier.position)
+
+    async def _subscribe_view(self, replica: Replica) -> None:
         position, log_position = self.view.frontier.position, replica.frontier.position
-        if position > log_position and is_member:
+        if position > log_position:
             logger.warning("the storage view is at position %d, ahead of the journal's %d", position, log_position)
             await _subscribe(replica, ViewAheadOfLog(self.view), log_position)
             replica.machine.held_position = position
-            return 0
-        if not replica.events.first_position - 1 <= position <= log_position:
-            if fetch_base is not None and archive_of(self._directory):
-                await self._fetch(fetch_base, replica.events)
-            else:
-                self._renew(replica.events.first_position, log_position)
-        shutil.rmtree(self._directory / _REPLACED_NAME, ignore_errors=True)
-        before = self.view.frontier.position
-        await _subscribe(replica, self.view, before)
-        return self.view.frontier.position - before
+        else:
+            await _subscribe(replica, self.view, position)
 
-    def _regain_tables(self, first: int) -> None:
+    async def _regain_tables(self, first: int) -> None:
         """Replace a system view with a whole one, to which the events from `first` on can be applied."""
         base, is_whole = self._directory / BASE_NAME, False
         if base.exists():
@@ -298,40 +388,34 @@ class ViewConsumer:
                 'Start it with roles = ["journal"]. To get a full node, add a new member while another full node is '
                 "running, or restore a backup.",
             )
-        logger.warning("rebuilding this member's tables from the journal")
+        await self._rebuild()
         if not is_whole:
-            shutil.rmtree(base, ignore_errors=True)
-        self._restore(ALL_KEYS)
+            discard(base)
 
-    async def _fetch(self, fetch_base: FetchBase, log: EventLog) -> None:
-        """Replace the storage view with one from the archive, to which the log's events can be applied."""
-        logger.warning("rebuilding the storage view from the archive")
-        self._restore(self._bounds)
-        address, path = archive_of(self._directory), self._directory / f"{VIEW_NAME}.new"
-        first, last = log.first_position - 1, log.position
-        require_history(log, await asyncio.to_thread(fetch_base, address, self._bounds, path, first, last))
-        await asyncio.to_thread(_hide_erased, path, load_finished(self._directory).erased_us)
-        self.view.close()
-        shutil.rmtree(self.view.path)
-        path.rename(self.view.path)
-        fsync_directory(self._directory)
-        self.view = self._open(self._bounds)
+    async def _rebuild(self) -> None:
+        """Replace the storage view with one that has all events of the journal. Raises like `ViewRebuilder.build`."""
+        self._abandon_view()
+        try:
+            await self.rebuilder.build(_run_steps)
+        except (BorealError, OSError) as error:
+            if not (is_disk_full(error) and self._path.exists()):
+                raise
+            if not await self.rebuilder.has_sound_copy(_run_steps):
+                raise ViewUnavailable(
+                    f"the disk cannot hold a rebuilt storage view next to {self._path}, so free some space or move "
+                    f"that directory to another disk: {error}"
+                ) from None
+            logger.warning("the disk cannot hold two storage views; deleting the old one, of which a copy is sound")
+            self._path.rename(self._directory / NEW_NAME)  # a crash must not leave half of it
+            fsync_directory(self._directory)
+            await self.rebuilder.build(_run_steps)
+        install_rebuilt(self._directory)
+        self._view, self.was_rebuilt = self._open(self._bounds), True
 
-    def _renew(self, first: int, last: int) -> None:
-        """Rebuild the storage view from the base snapshot, so that events `first` to `last` can be applied to it."""
-        logger.error(
-            "the storage view is at position %d, but the journal has positions %d to %d; rebuilding the storage view",
-            self.view.frontier.position,
-            first,
-            last,
-        )
-        self._restore(self._bounds)
-        base = self._directory / BASE_NAME
-        position = self.view.frontier.position
-        if not first - 1 <= position <= last:
-            raise CorruptData(
-                f"{base} is at position {position}, and the journal has {first} to {last}: some events are lost"
-            )
+
+async def _run_steps(steps: Iterator[None]) -> None:
+    for _ in steps:
+        await asyncio.sleep(0)
 
 
 async def _subscribe(replica: Replica, view: StorageView | ViewAheadOfLog, after: int) -> None:
@@ -352,8 +436,8 @@ async def _subscribe(replica: Replica, view: StorageView | ViewAheadOfLog, after
 class ViewAheadOfLog:
     """Wraps a storage view that is ahead of the event log, and skips events until the log has caught up.
 
-    If the log's event at the storage view's position has a different commit timestamp, the storage view belongs to
-    another history. DamagedView is then raised, and the next start rebuilds it.
+    Commit timestamps increase, so each skipped event must be older than the storage view's last one. Otherwise the
+    cluster has lost transactions of which this may be the last copy, and HistoryDiffers stops the node.
     """
 
     def __init__(self, view: StorageView) -> None:
@@ -370,15 +454,15 @@ class ViewAheadOfLog:
         """Apply the next events to the storage view in order, skipping those that it already contains.
 
         Raises:
-            DamagedView: The event at the storage view's position has a different commit timestamp than it recorded.
+            HistoryDiffers: The storage view has other events.
         """
         if events[0].position <= self._position:
             for event in events:
-                if event.position == self._position and event.commit_ts != self._commit_ts:
-                    raise DamagedView(
+                is_older, is_same = event.commit_ts < self._commit_ts, event.commit_ts == self._commit_ts
+                if event.position <= self._position and not (is_same if event.position == self._position else is_older):
+                    raise HistoryDiffers(
                         f"view {self._view.path} has applied position {self._position} at {self._commit_ts}, but the "
-                        "journal "
-                        f"has it at {event.commit_ts}"
+                        f"journal has position {event.position} at {event.commit_ts}"
                     )
             if events[-1].position <= self._position:
                 return
@@ -388,7 +472,7 @@ class ViewAheadOfLog:
         """Apply a large event whose earlier writes were passed to `stage`, unless the storage view contains it.
 
         Raises:
-            DamagedView: The event is at the storage view's position but has a different commit timestamp.
+            HistoryDiffers: The storage view has other events.
         """
         if event.position <= self._position:
             self.apply([event])

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from os.path import abspath
@@ -22,9 +23,12 @@ from typing import TYPE_CHECKING
 from deploy.server.admin.api import RangeLocation, RangeLocations
 from deploy.server.config import Config
 from deploy.server.data.disk_space import DiskSpace
+from deploy.server.data.erasure import ERASED_NAME
 from deploy.server.data.retention import Limits, Retention
 from deploy.server.data.space_recovery import SpaceRecovery
-from deploy.server.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
+from deploy.server.data.table_scrub import MemberTables
+from deploy.server.data.view_consumer import BASE_NAME, ViewConsumer, archive_of, archive_source, install_received_base
+from deploy.server.data.view_rebuild import Source, require_journal
 from deploy.server.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, fills_disk
 from deploy.server.monitoring.status import NodeStatus, utc_text
 from deploy.server.node.context import HOUR_US, naming
@@ -34,11 +38,12 @@ from deploy.server.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.callbacks import result_of
 from journal.configuration import Peer
+from journal.errors import HistoryDiffers
 from journal.event import Proposal, Verdict, Write
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.disk_room import DiskRoom
-from storage.encoding.bounds import Bounds
+from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import RangeMap
 from storage.ranges.read_requests import OVERVIEW
 from storage.ranges.reports import Overview
@@ -52,6 +57,9 @@ logger = logging.getLogger(__name__)
 
 LOANS_NAME = "loans"
 SPACE_CHECK_SECONDS = 0.25
+AHEAD_SECONDS_MAX = 5.0
+"""How long the storage view may stay ahead of a journal that a quorum has confirmed, and that does not advance."""
+_POLL_SECONDS = 0.1
 READ_SECONDS_MAX = 0.9
 """Timeout for a quorum to confirm a strong read. A node that is only busy waits longer."""
 
@@ -76,6 +84,7 @@ class Member(JournalPart):
         """Open the view and the replica, and replay the events that the view lacks."""
         config, context, closing = self.config, self.context, self.context.closing
         began = time.perf_counter()
+        require_journal(context.environment.disk, context.directory)
         install_received_base(context.environment.disk, context.directory, has_tables=config.node.has_all_tables)
         following: ViewConsumer | None = None
         if not config.node.is_witness:
@@ -108,7 +117,7 @@ class Member(JournalPart):
         context.spawn(self._check_space())
         replayed = 0
         if following is not None:
-            replayed = await following.follow(replica, is_member=bool(config.node.members), fetch_base=_fetch_base)
+            replayed = await following.follow(replica, is_member=bool(config.node.members), remote=self._sources)
             self.view = following.view
             replica.proposer.is_view_flushing = self.view.is_flushing_published
         if not config.node.members:  # their sessions are gone, and on a quiet node they would never expire
@@ -122,6 +131,8 @@ class Member(JournalPart):
         if self.view is not None:
             replica.feeds.server.base = self.retention
             self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
+        if following is not None:
+            self._scrub_tables(following)
         context.disk.unwritten_bytes = partial(self._view_property, "rocksdb.cur-size-all-mem-tables")
         if not context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
             running = ("rocksdb.num-running-flushes", "rocksdb.num-running-compactions")
@@ -141,6 +152,55 @@ class Member(JournalPart):
             f"storage view opened in {view_opened - began:.2f} s, journal in {journal_opened - view_opened:.2f} s, "
             f"{replayed} events replayed in {view_current - journal_opened:.2f} s"
         )
+
+    def _scrub_tables(self, following: ViewConsumer) -> None:
+        context, scrubber = self.context, self.context.scrubber
+        tables = MemberTables(scrubber, following.view, self.retention, following.rebuilder, context.disk, context.fail)
+        scrubber.add("tables", tables.read)
+        self.retention.suspect_base = partial(scrubber.request, ["tables"])
+        if following.was_rebuilt:  # the base snapshot is on the same disk
+            self.retention.suspect_base()
+
+    def _sources(self) -> list[Source]:
+        """Return the archive and the other members, from which a storage view can be rebuilt."""
+        directory, replica = self.context.directory, self.replica
+        bounds = ALL_KEYS if self.config.node.has_all_tables else SYSTEM_KEYS
+        addresses = dict.fromkeys(filter(None, [archive_of(directory), self.config.archive.archive]))
+        peers = [peer for peer in replica.transport.peers if not peer.witness]
+        return [
+            *(archive_source(directory, address, bounds, replica.events, _fetch_base) for address in addresses),
+            *(Source(f"member {peer.name}", partial(self._fetch_view, peer, bounds)) for peer in peers),
+        ]
+
+    async def _fetch_view(self, peer: Peer, bounds: Bounds, path: Path) -> None:
+        """Copy the storage view of a member, which gets `join_seconds` to start. Raises like `fetch_range`."""
+        from storage.ranges.transfer import RangeUnavailable, fetch_range
+
+        endpoint = self.endpoint or self.context.open_endpoint()
+        deadline = time.monotonic() + self.config.consensus.join_seconds
+        while not path.exists():
+            try:
+                with closing(await endpoint.connect(peer)) as channel:
+                    await fetch_range(channel, bounds, path)
+            except (ConnectionError, TimeoutError, RangeUnavailable):
+                if time.monotonic() > deadline:
+                    raise
+                await asyncio.sleep(5 * _POLL_SECONDS)
+        (self.context.directory / ERASED_NAME).unlink(missing_ok=True)  # the other member may not have finished
+
+    async def join(self) -> None:
+        """Wait like any node. Raise HistoryDiffers if the storage view has transactions that the cluster lacks."""
+        await super().join()
+        view, position, since = self.view, self.position, time.monotonic()
+        while view is not None and view.frontier.position > self.position and self.has_joined:
+            if self.position != position or self.replica.machine.is_publishing:
+                position, since = self.position, time.monotonic()
+            elif time.monotonic() - since > AHEAD_SECONDS_MAX:
+                raise HistoryDiffers(
+                    f"{view.path} has the transactions up to position {view.frontier.position}, but the cluster's "
+                    f"journal ends at {position}"
+                )
+            await asyncio.sleep(_POLL_SECONDS)
 
     def _serve_clients(self, view: StorageView) -> Endpoint:
         """Answer the requests that a gateway needs in order to start, to follow the journal and to commit."""
@@ -168,10 +228,12 @@ class Member(JournalPart):
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
         )
         self.reads = ReplicaReads(replica.reads)
-        if config.node.has_all_tables:
-            lender = RangeLender(endpoint, self.lifetime, context.directory / LOANS_NAME, lambda bounds: view)
-            context.closing.push_async_callback(lender.close)
-        else:
+        loans = context.directory / LOANS_NAME
+        lender = RangeLender(
+            endpoint, self.lifetime, loans, lambda bounds: view if view.bounds.covers(bounds) else None
+        )
+        context.closing.push_async_callback(lender.close)
+        if not config.node.has_all_tables:
             replica.space.measure_storage = self.placer.room_bytes
             slots = member_slots(view, replica, config.node.node_id)
             self.slot_retention = SlotRetention(

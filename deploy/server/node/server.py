@@ -97,6 +97,7 @@ from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica
 from journal.settings import AppliedBy
 from journal.system import resident_bytes
+from storage.encoding.versions import DamagedView
 from storage.view import StorageView
 
 if TYPE_CHECKING:
@@ -246,7 +247,9 @@ class Node:
         asyncio.get_running_loop().set_exception_handler(self._on_loop_exception)
         try:
             await self._start()
-        except BaseException:
+        except BaseException as error:
+            if exit_status(error, is_member=self.config.node.is_member) == EXIT_VIEW:
+                self._fail(error)
             await self._closing.aclose()
             raise
 
@@ -637,13 +640,18 @@ class Node:
             return
         self.fatal = error
         if (status := exit_status(error, is_member=self.config.node.is_member)) == EXIT_VIEW:
-            mark_damaged(Path(self.config.node.data_directory))
-            logger.critical(
-                "the node is stopping: %s; the next start rebuilds the storage view from the event log", error
-            )
+            mark_damaged(self._context.directory, may_be_transient=_may_be_transient(error))
+            logger.critical("the node is stopping: %s; the next start rebuilds a damaged storage view", error)
         elif status != EXIT_AGAIN:
             logger.log(stop_log_level(error), "the node is stopping: %s", error)
         self.stopped.set()
+
+
+def _may_be_transient(error: BaseException | None) -> bool:
+    """Check whether the DamagedView among the causes of an error may come from a single failed read."""
+    while error is not None and not isinstance(error, DamagedView):
+        error = error.__cause__
+    return error is not None and error.may_be_transient
 
 
 def _import_parts(config: Config) -> tuple[type[JournalPart], Callable[..., SqlPart] | None]:

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
+from deploy.server.data.table_scrub import read_ranges
 from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.client import Client, write_behind
 from journal.errors import NodeFatal
@@ -54,6 +55,7 @@ class StoragePart(Client):
         self.reads = ReadServer(self.endpoint, self.storage)
         context.closing.callback(self.reads.close)
         await self.storage.start()
+        context.scrubber.add("tables", lambda: read_ranges(context.scrubber, self.storage))
 
     async def join(self) -> None:
         """Wait up to `join_seconds` for a quorum, and as long again until the replicas have caught up."""

@@ -66,7 +66,8 @@ _CLASS_HINTS: dict[type[BaseException], str] = {
     TimeoutError: "Check the address and any firewall, and that the node is not paused or overloaded.",
     tomllib.TOMLDecodeError: "Correct the file. It must be TOML, with lines such as: pg_port = 5433",
     UnicodeError: "Check that the input is the intended one, and convert it to UTF-8.",
-    CorruptData: "Keep the damaged files, and restore a backup (`boreal data restore --help`) or replace the node.",
+    CorruptData: "Keep the damaged files, and restore a backup (`boreal data restore --help`), save a single node's "
+    "tables (`boreal data salvage --help`) or replace the node.",
 }
 _TYPE_NAMES = {
     "int": "an integer",

@@ -63,7 +63,7 @@ from deploy.tools.cli.status import stop as stop_command
 from deploy.tools.cli.stream import stream
 from deploy.tools.cli.undo import undo
 from deploy.tools.cli.usage import bill, usage
-from journal.errors import BorealError, NodeFatal, stop_log_level
+from journal.errors import BorealError, CorruptData, NodeFatal, stop_log_level
 
 if TYPE_CHECKING:
     from deploy.server.node.server import Node
@@ -243,7 +243,7 @@ def _check_libraries() -> None:
 async def _run(config: configuration.Config, prepare: Prepare | None) -> int:
     """Run a node until it stops and return the exit status.
 
-    The node is restarted in this process if it has received a base snapshot from another member.
+    The node is restarted in this process if it has received a base snapshot, or rebuilt its storage view.
     """
     while True:
         status = await _run_once(config, prepare)
@@ -252,6 +252,7 @@ async def _run(config: configuration.Config, prepare: Prepare | None) -> int:
 
 
 async def _run_once(config: configuration.Config, prepare: Prepare | None) -> int:
+    from deploy.server.data.table_scrub import ViewRebuilt
     from deploy.server.node.server import Node
 
     node = Node(config)
@@ -297,6 +298,12 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         task.cancel()
     if node.fatal is not None:
         status = exit_status(node.fatal, is_member=config.node.is_member)
+        if isinstance(node.fatal, ViewRebuilt):
+            try:
+                await node.stop()
+            except CorruptData as error:  # closing the old storage view may report its damage again
+                logs.logger.warning("while restarting: %s", error)
+            return 0 if stop.is_set() else status
         if status == EXIT_AGAIN:
             await node.abandon()
         else:

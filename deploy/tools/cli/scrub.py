@@ -9,13 +9,16 @@ from pathlib import Path
 import click
 import msgspec
 
-from deploy.server.admin.api import ScrubOrder, keep_awake, send_scrub_request
+from deploy.server.admin.api import ControlError, ScrubOrder, keep_awake, read_control_file, send_scrub_request
 from deploy.server.data.scrub import PLACES, Place, PlaceStatus, scrub_problems
+from deploy.server.data_directory import holder
 from deploy.tools.cli.discovery import admin_directory, node_directory
 from deploy.tools.cli.errors import errors_as_json
 from deploy.tools.cli.options import directory_option, json_option
 
 POLL_SECONDS = 0.1
+STOPPED_SECONDS_MAX = 10.0
+RESTART_SECONDS_MAX = 300.0
 
 
 @click.command()
@@ -46,8 +49,18 @@ def scrub(places: tuple[Place, ...], data: Path | None, as_json: bool) -> None:
 def scrub_now(directory: Path, places: tuple[Place, ...] = PLACES) -> list[PlaceStatus]:
     """Make the node in `directory` read these places, and return their state afterward. Raises ControlError."""
     with keep_awake(directory):
-        found = send_scrub_request(directory, ScrubOrder(places))
+        asked, answered_at = read_control_file(directory).token, time.monotonic()
+        found, locked_at = send_scrub_request(directory, ScrubOrder(places)), answered_at
         while any(each.is_reading for each in found if each.place in places):
             time.sleep(POLL_SECONDS)
-            found = send_scrub_request(directory, ScrubOrder())
+            try:
+                # A node restarts to use a rebuilt storage view, and then has a new token and no request.
+                token = read_control_file(directory).token
+                answer = send_scrub_request(directory, ScrubOrder(() if token == asked else places))
+                found, asked, answered_at = answer, token, time.monotonic()
+            except ControlError:
+                now = time.monotonic()
+                locked_at = now if holder(directory) is not None else max(locked_at, answered_at)
+                if now - answered_at > RESTART_SECONDS_MAX or now - locked_at > STOPPED_SECONDS_MAX:
+                    raise
     return [each for each in found if each.place in places]
