@@ -10,12 +10,13 @@ is compared with a full replay.
 from __future__ import annotations
 
 import asyncio
+import shutil
 from pathlib import Path
 
 import pytest
 
 from journal.event import Event, WriteKind
-from storage.base_snapshot import advance, open_base, rebuild, restore
+from storage.base_snapshot import advance, copy_durably, open_base, rebuild
 from storage.comparison import apply_all, compare, contents
 from storage.encoding import keys
 from storage.encoding.versions import DamagedView
@@ -69,7 +70,8 @@ def test_base_snapshot_plus_later_events_equals_full_replay(tmp_path: Path) -> N
             pass
         assert base.frontier.position == position
         base.close()
-        restore(tmp_path / "base", tmp_path / "view")
+        shutil.rmtree(tmp_path / "view", ignore_errors=True)
+        copy_durably(tmp_path / "base", tmp_path / "view")
         view = StorageView(tmp_path / "view")
         assert view.frontier.position == position
         assert view.horizon <= horizon
@@ -100,12 +102,6 @@ def test_advancing_the_base_resumes_after_interruptions(tmp_path: Path, monkeypa
     assert compare(base, whole) == []
     base.close()
     whole.close()
-
-
-def test_restore_without_a_base_removes_the_view(tmp_path: Path) -> None:
-    replay(history(), tmp_path / "view").close()
-    restore(tmp_path / "base", tmp_path / "view")
-    assert not (tmp_path / "view").exists()
 
 
 def damage(directory: Path) -> None:

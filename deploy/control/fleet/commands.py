@@ -12,6 +12,7 @@ from deploy.control.fleet.host_keys import HostKey
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Body, Result, Unavailable, call_on, open_endpoint, peer_at
 from deploy.control.fleet.state import Host, Placement
+from deploy.control.service.wake_file import ScrubNote
 from journal.channel import Kind
 
 
@@ -22,6 +23,8 @@ class HostStatus(msgspec.Struct):
     state: Literal["up", "starting", "full", "stopping", "silent", "lost"]
     node_count: int
     warnings: list[str] = []
+    scrub: dict[str, ScrubNote] = {}
+    """By the identifier of each node that has files."""
 
 
 class FleetStatus(msgspec.Struct):

@@ -49,7 +49,7 @@ from deploy.control.service.audit_store import AuditStore
 from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
-from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.maintenance import Maintenance, scrub_problems
 from deploy.control.service.metering import DISK_COPIES, Metering
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
@@ -59,6 +59,7 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
 from deploy.control.service.tables import FILE_NAME as RECORDS_NAME
 from deploy.control.service.tables import Tables, stored_rows
+from deploy.control.service.wake_file import ScrubNote
 from deploy.server.config import ConfigError
 from deploy.server.data.disk_space import default_reserve_bytes
 from deploy.server.sandbox.faults import Faults, FaultyNetwork
@@ -81,6 +82,7 @@ JOIN_WARNING_SECONDS = 15.0
 _LISTED_MAX = 3
 _WARNINGS = Kind[bool, list[str]]("warnings")
 _DIFFERENCES = Kind[bool, list[str]]("differences")
+_SCRUB = Kind[bool, dict[str, ScrubNote]]("scrub")
 _FULL_DISK = Kind[bool, str]("full disk")
 _IS_READY = Kind[bool, bool]("is ready")
 
@@ -176,6 +178,7 @@ class FleetHost:
         links.serve(DRAIN, self._drain)
         links.serve(PUBLISH, self._publish_now)
         links.serve(_WARNINGS, self._warnings)
+        links.serve(_SCRUB, maintenance.scrub_notes)
         links.serve(_DIFFERENCES, self._differences)
         links.serve(_FULL_DISK, lambda _: self.metering.full_disk())
         links.serve(_IS_READY, self._is_ready)
@@ -366,6 +369,10 @@ class FleetHost:
             problems += await self._links.call(host.name, _DIFFERENCES, True)
         except Unavailable:
             has_caught_up = False
+        else:
+            with contextlib.suppress(Unavailable):  # release 0.2.0 does not know the request
+                status.scrub = await self._links.call(host.name, _SCRUB, True)
+            problems += [f"host {host.name}: {each}" for each in scrub_problems(status.scrub)]
         if (presence := self._links.present.get(host.name)) is None:
             status.state = "lost" if host.name in self._repair.lost else "silent"
         elif presence.is_stopping or not (has_caught_up or full_disk):

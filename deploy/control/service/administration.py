@@ -18,6 +18,7 @@ from deploy.control.service.audit import record_action
 from deploy.control.service.bills import PRICES, month_name, month_of
 from deploy.control.service.client import SECONDS_MAX, ServiceError
 from deploy.control.service.clusters import Cluster, ClusterStore
+from deploy.control.service.maintenance import Maintenance, scrub_problems
 from deploy.control.service.metering import Metering
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
@@ -92,12 +93,19 @@ class Administration:
     """Serves `administer`, and writes an audit entry for each change."""
 
     def __init__(
-        self, directory: Path, store: ClusterStore, tables: Tables, metering: Metering, override: Override
+        self,
+        directory: Path,
+        store: ClusterStore,
+        tables: Tables,
+        metering: Metering,
+        maintenance: Maintenance,
+        override: Override,
     ) -> None:
         self._directory = directory
         self._accounts = store.accounts
         self._tables = tables
         self._metering = metering
+        self._maintenance = maintenance
         self._override = override
 
     async def serve(self, line: bytes) -> bytes:
@@ -113,8 +121,10 @@ class Administration:
         parameters: dict[str, Any]
         match request:
             case ShowDisk():
-                problem = await self._metering.full_disk()
-                return {"problems": [problem] if problem else [], "warnings": self._metering.warnings()}
+                full_disk, notes = await self._metering.full_disk(), await self._maintenance.scrub_notes()
+                problems = [*filter(None, [full_disk]), *scrub_problems(notes)]
+                warnings = self._metering.warnings() + self._maintenance.warnings
+                return {"problems": problems, "warnings": warnings, "scrub": notes}
             case ShowAccounts():
                 return {
                     key: {"use": use, "quotas": quotas(key)} for key, use in self._metering.use_by_account().items()

@@ -35,7 +35,7 @@ class CommandFailed(BorealError):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """The latest backup or verification of a node. The last four fields describe the latest backup that has succeeded.
+    """The latest backup or verification of a node. The last four fields describe the latest one that has succeeded.
 
     Attributes:
         at, began_at: Unix times. The first is the end of the latest attempt.

@@ -66,11 +66,14 @@ from deploy.control.service.wake_file import (
     LOST_NAME,
     POSITION_NAME,
     HistoryNote,
+    ScrubNote,
+    read_scrub,
     write_history,
     write_jobs,
     write_lag,
     write_note,
     write_position,
+    write_scrub,
     write_wake_time,
 )
 from deploy.server.data.erasure import requested_us
@@ -240,6 +243,7 @@ class _ClusterProcess:
         self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = self._erased_us = 0
         self._login_at = time.monotonic()
         self._leader_name: str | None = None
+        self._scrub = read_scrub(Path(node.config.node.data_directory).parent)
         self._asked: Sleep | None = None
         self._shed: Shed | None = None  # waits until the demand is active
         self.must_stop = self._must_reload = self._has_started = False
@@ -280,6 +284,7 @@ class _ClusterProcess:
                 self.moved.shed(self._shed)
                 self._shed = None
             self._note_erasure()
+            self._note_scrub()
             _note_archive(node)
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
@@ -330,6 +335,12 @@ class _ClusterProcess:
             with contextlib.suppress(OSError):  # the next call tries again, and the erasure may free the disk
                 write_note(Path(self._node.config.node.data_directory).parent, ERASURE_NAME, str(erased_us))
                 self._erased_us = erased_us
+
+    def _note_scrub(self) -> None:
+        if (note := ScrubNote.of(self._node.scrubber.places)) != self._scrub:
+            with contextlib.suppress(OSError):  # the next call tries again
+                write_scrub(Path(self._node.config.node.data_directory).parent, note)
+                self._scrub = note
 
     def _take_demand(self) -> None:
         if self._demand in ("starting", "active"):

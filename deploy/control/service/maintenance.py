@@ -1,17 +1,20 @@
-"""Runs a host's `backups`, and verifies its members on a schedule, one at a time.
+"""Runs a host's `backups`, and has the files of its nodes read on a schedule, one node at a time.
 
-A full verification locks the data directory, so it is ended as soon as the cluster is needed. A member that has not
-slept for two periods has only its checksums read, while it runs. Only wrong files count as damage: a check that cannot
-finish, or rows that violate a constraint, may be a tenant's doing.
+A running node scrubs itself. The files of a sleeping one are verified without waking it, and since that locks the data
+directory, it ends as soon as the cluster is needed. A node is woken for its scrub in only two cases: the verification
+has found damage, which the node can repair, or neither has read some place for two periods.
+
+Only wrong files count as damage: a check that cannot finish, or rows that violate a constraint, may be a tenant's
+doing.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import time
+from collections.abc import Mapping
 
 from deploy.control.service.background_commands import (
     CHECK_SECONDS_MAX,
@@ -26,7 +29,8 @@ from deploy.control.service.backups import Backup, Backups, BackupScope
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
-from deploy.control.service.wake_file import DAMAGED_NAME, read_position, write_note
+from deploy.control.service.wake_file import DAMAGED_NAME, ScrubNote, read_position, read_scrub, write_note
+from deploy.server.data.scrub import PERIOD_SECONDS
 from deploy.server.keys.fscrypt import remove_key
 from journal.errors import BorealError
 
@@ -47,6 +51,9 @@ class Maintenance:
         self._backups: Backups | None = None
         self._errors: dict[str, str] = {}
         self._suspects = {each.identifier for each in store.all()}
+        self._started_at = time.time()
+        self._scrubbed_at: dict[str, float] = {}  # when each node was last woken for its scrub, on the monotonic clock
+        self._repaired: set[str] = set()  # the nodes that have not been verified again since they repaired damage
 
     @property
     def backups(self) -> dict[str, Backup]:
@@ -76,6 +83,19 @@ class Maintenance:
         self._suspects = {each for each in suspects if (self._store.directory(each) / DAMAGED_NAME).exists()}
         return self._suspects
 
+    async def scrub_notes(self, _: object = None) -> dict[str, ScrubNote]:
+        """Return when the places of each node were last read in full, by its scrub or by a verification."""
+        identifiers = [each.identifier for each in self._store.all()]
+        notes = await asyncio.to_thread(lambda: {each: self._scrub_note(each) for each in identifiers})
+        return {identifier: note for identifier, note in notes.items() if note.read_at}
+
+    def _scrub_note(self, identifier: str) -> ScrubNote:
+        directory = self._store.directory(identifier)
+        note, verified_at = read_scrub(directory), int(read_outcome(directory, _KIND).began_at)
+        verified = {place for place, at in note.read_at.items() if place != "archive" and verified_at > at}
+        read_at = {place: verified_at if place in verified else at for place, at in note.read_at.items()}
+        return ScrubNote(read_at, tuple(place for place in note.troubled if place not in verified))
+
     async def run(self, scope: BackupScope) -> None:
         """Work until the task is canceled."""
         self._backups = Backups(self._settings, self._store, self._supervisor, scope)
@@ -83,17 +103,20 @@ class Maintenance:
 
     async def _verify_all(self) -> None:
         while seconds := self._settings.verify_seconds:
+            self._scrubbed_at = {name: at for name, at in self._scrubbed_at.items() if time.monotonic() < at + seconds}
             for identifier in [each.identifier for each in self._store.all()]:
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
                 cluster, directory = self._store.get(identifier), self._store.directory(identifier)
                 if cluster is None or not cluster.takes_clients or not (directory / DATA_NAME).exists():
                     continue
-                if cluster.membership is not None and not cluster.membership.is_member:
-                    continue
+                if not (cluster.membership is None or cluster.membership.is_member or read_scrub(directory).read_at):
+                    continue  # a gateway
                 last = outcome = read_outcome(directory, _KIND)
                 try:
                     if (outcome := await self._verify(cluster, last)) != last:
                         await write_outcome(directory, _KIND, outcome)
+                    if self._needs_scrub(cluster):
+                        await self._scrub(cluster)
                 except (BorealError, OSError) as error:
                     logger.warning("cluster %s: could not verify it: %s", identifier, error)
                 if outcome.error:
@@ -104,47 +127,80 @@ class Maintenance:
         identifier, directory = cluster.identifier, self._store.directory(cluster.identifier)
         if not (since := last.at or cluster.created_at):  # the system cluster's first period begins now
             return Outcome(time.time())
-        seconds, is_awake = self._settings.verify_seconds, self._supervisor.is_awake(identifier)
+        seconds = self._settings.verify_seconds
         if (is_damaged := (directory / DAMAGED_NAME).exists()) or last.error:  # the cause may pass
             seconds = min(seconds, RETRY_SECONDS)
-        can_check = not is_damaged if is_awake else read_position(directory)
-        if not can_check or abs(time.time() - since) < seconds * (2 if is_awake else 1):
+        if self._supervisor.is_awake(identifier) or not read_position(directory) or abs(time.time() - since) < seconds:
             return last
+        began_at = time.time()
         try:
-            if (output := await self._check(cluster, is_awake=is_awake)) is None:
+            if (output := await self._check(cluster)) is None:
                 return last
         except CommandFailed as error:
             if error.status == os.EX_TEMPFAIL:
                 return last
             logger.error("cluster %s: the verification has failed: %s", identifier, error)
             if error.status == os.EX_DATAERR:
+                if not is_damaged and identifier not in self._repaired and await self._scrub(cluster):
+                    self._repaired.add(identifier)
+                    return last  # it is verified again as soon as it sleeps
                 await asyncio.to_thread(write_note, directory, DAMAGED_NAME, "")
                 self._suspects.add(identifier)
-            return Outcome(time.time(), str(error))
+            self._repaired.discard(identifier)
+            return Outcome(time.time(), str(error), last.began_at)
         if output:
             logger.warning("cluster %s: %s", identifier, output)
         if is_damaged:
             write_note(directory, DAMAGED_NAME, None)
-        return Outcome(time.time())
+        self._repaired.discard(identifier)
+        return Outcome(time.time(), began_at=began_at)
 
-    async def _check(self, cluster: Cluster, *, is_awake: bool) -> str | None:
-        """Run the command and return its output, or None if the member has woken or gone to sleep meanwhile."""
+    async def _check(self, cluster: Cluster) -> str | None:
+        """Run the command on a sleeping node and return its output, or None if the node has woken meanwhile."""
         identifier, store, supervisor = cluster.identifier, self._store, self._supervisor
 
         def has_changed() -> bool:
-            return supervisor.is_awake(identifier) != is_awake or store.get(identifier) is not cluster
+            return supervisor.is_awake(identifier) or store.get(identifier) is not cluster
 
-        is_paused = is_awake and not supervisor.is_running(identifier)
-        words = ["check", data_option(store, cluster), *["--running"] * is_awake]
         archive = self._settings.archive_of(cluster.backup_folder)  # it may replace the base snapshot
-        async with supervisor.awake(identifier) if is_paused else contextlib.nullcontext():
-            command = asyncio.create_task(run_command(store, cluster, *words, target=archive))
-            try:
-                while not (has_changed() or command.done()):
-                    await asyncio.wait([command], timeout=_POLL_SECONDS)
-                return None if has_changed() else command.result()
-            finally:
-                command.cancel()
-                await asyncio.gather(command, return_exceptions=True)
-                if cluster.kms_key and not supervisor.is_awake(identifier):
-                    remove_key(store.directory(identifier) / DATA_NAME)  # the command has unlocked the directory
+        command = asyncio.create_task(run_command(store, cluster, "check", data_option(store, cluster), target=archive))
+        try:
+            while not (has_changed() or command.done()):
+                await asyncio.wait([command], timeout=_POLL_SECONDS)
+            return None if has_changed() else command.result()
+        finally:
+            command.cancel()
+            await asyncio.gather(command, return_exceptions=True)
+            if cluster.kms_key and not supervisor.is_awake(identifier):
+                remove_key(store.directory(identifier) / DATA_NAME)  # the command has unlocked the directory
+
+    def _needs_scrub(self, cluster: Cluster) -> bool:
+        """Check whether a node has a place that only its own scrub can read, and has never run long enough for that."""
+        oldest = min(self._scrub_note(cluster.identifier).read_at.values(), default=time.time())
+        since = max(oldest, cluster.created_at or self._started_at)
+        is_overdue = time.time() - since > 2 * max(self._settings.verify_seconds, PERIOD_SECONDS)
+        return is_overdue and not (
+            cluster.identifier in self._scrubbed_at or cluster.identifier in self._supervisor.failing
+        )
+
+    async def _scrub(self, cluster: Cluster) -> bool:
+        """Keep a node awake until it has read and repaired its files. Return whether no damage remains."""
+        self._scrubbed_at[cluster.identifier] = time.monotonic()
+        try:
+            async with self._supervisor.awake(cluster.identifier):
+                await run_command(self._store, cluster, "data", "scrub", data_option(self._store, cluster))
+        except BorealError as error:
+            logger.error("cluster %s: the scrub has failed: %s", cluster.identifier, error)
+            return False
+        return True
+
+
+def scrub_problems(notes: Mapping[str, ScrubNote]) -> list[str]:
+    """Return a sentence about the nodes with damage that their scrubs could not repair, if there are any."""
+    if not (troubled := {identifier: note.troubled for identifier, note in notes.items() if note.troubled}):
+        return []
+    first = min(troubled)
+    return [
+        f"{len(troubled)} node(s) have damage that has not been repaired, such as {first} in its "
+        f"{' and '.join(troubled[first])}; the log has the details"
+    ]

@@ -10,16 +10,19 @@ A member of a replicated cluster also writes `history` when it stops or pauses, 
 empty files `differs` and `lost` say why it can never run again (`journal.errors.HistoryDiffers`, `DirectoryLost`).
 `damaged` says that its files are wrong, and `erasure` has the timestamp of the latest erasure that has been requested.
 `archive-lags` exists if the node cannot write to its archive, or has stopped before that had every commit.
+`scrub` has the times of the node's `scrub.json`, and says where damage remains.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
 from deploy.server import confinement
+from deploy.server.data.scrub import PLACES, Place, PlaceStatus
 from journal.durable_files import replace_file
 from journal.event import HASH_BYTES, ChainEnd
 
@@ -33,8 +36,19 @@ LOST_NAME: Final = "lost"
 DAMAGED_NAME: Final = "damaged"
 ERASURE_NAME: Final = "erasure"
 ARCHIVE_LAG_NAME: Final = "archive-lags"
+SCRUB_NAME: Final = "scrub"
 Name = Literal[
-    "wake-at", "peers-lag", "position", "has-jobs", "history", "differs", "lost", "damaged", "erasure", "archive-lags"
+    "wake-at",
+    "peers-lag",
+    "position",
+    "has-jobs",
+    "history",
+    "differs",
+    "lost",
+    "damaged",
+    "erasure",
+    "archive-lags",
+    "scrub",
 ]
 Content = Annotated[str, Meta(pattern=r"^[0-9.]{0,160}\n?\Z")]
 
@@ -44,6 +58,20 @@ class HistoryNote(Struct, array_like=True, frozen=True):
 
     end: ChainEnd
     applied: tuple[int, int]
+
+
+class ScrubNote(Struct, frozen=True):
+    """When each place of a node was last read in full (Unix time, or 0), and where damage remains."""
+
+    read_at: dict[Place, int] = {}
+    troubled: tuple[Place, ...] = ()
+
+    @staticmethod
+    def of(places: Iterable[PlaceStatus]) -> ScrubNote:
+        """Summarize the status of a node's places."""
+        places = list(places)
+        troubled = tuple(each.place for each in places if each.damage)
+        return ScrubNote({each.place: int(each.read_at) for each in places}, troubled)
 
 
 def write_note(directory: Path, name: Name, content: Content | None) -> None:
@@ -117,6 +145,23 @@ def read_erasure(directory: Path) -> int:
         return min(int((directory / ERASURE_NAME).read_bytes()), 1 << 62)  # it may be forged
     except (OSError, ValueError):
         return 0
+
+
+def write_scrub(directory: Path, note: ScrubNote) -> None:
+    """Record the state of a node's scrub. Raise OSError on failure."""
+    fields = (f"{note.read_at.get(each, '')}.{int(each in note.troubled)}" for each in PLACES)
+    write_note(directory, SCRUB_NAME, ".".join(fields))
+
+
+def read_scrub(directory: Path) -> ScrubNote:
+    """Return the state of a node's scrub. It has no places if the node has not run yet, or has no files."""
+    try:
+        fields = (directory / SCRUB_NAME).read_bytes().split(b".")
+        times, flags = (dict(zip(PLACES, fields[start::2], strict=True)) for start in (0, 1))
+        read_at = {place: min(int(text), 1 << 35) for place, text in times.items() if text}  # it may be forged
+    except (OSError, ValueError):
+        return ScrubNote()
+    return ScrubNote(read_at, tuple(place for place, flag in flags.items() if flag == b"1"))
 
 
 def is_unfit(directory: Path) -> bool:

@@ -100,7 +100,7 @@ class MemberTables:
         def while_there_is_room(steps: Iterator[None]) -> Iterator[None]:
             for _ in steps:
                 if self._disk.is_full:
-                    raise OSError(errno.ENOSPC, "No space left on device for a second copy of the tables")
+                    raise OSError(errno.ENOSPC, "the second copy of the tables has filled the disk")
                 yield
 
         async with self._retention.pause():

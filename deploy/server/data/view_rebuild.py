@@ -138,7 +138,8 @@ def declare_complete(new: Path) -> None:
 
 def is_disk_full(error: BaseException) -> bool:
     """Check whether an error of Python or of RocksDB, which has no error codes, reports a lack of disk space."""
-    return any(os.strerror(number) in str(error) for number in (errno.ENOSPC, errno.EDQUOT))
+    numbers = (errno.ENOSPC, errno.EDQUOT)
+    return getattr(error, "errno", 0) in numbers or any(os.strerror(number) in str(error) for number in numbers)
 
 
 class ViewRebuilder:

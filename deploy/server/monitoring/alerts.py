@@ -196,10 +196,10 @@ ALERTS = (
     ),
     Alert(
         "BorealScrubOverdue",
-        f"time() - boreal_scrub_timestamp_seconds > {14 * DAY_SECONDS}",
+        f"time() - boreal_scrub_timestamp_seconds > {21 * DAY_SECONDS}",
         "1h",
         "warning",
-        "{{ $labels.instance }} has not read its {{ $labels.place }} in full for two weeks. Run `boreal data scrub`.",
+        "{{ $labels.instance }} has not read its {{ $labels.place }} in full for three weeks. Run `boreal data scrub`.",
     ),
     Alert(
         "BorealHistoryShortens",

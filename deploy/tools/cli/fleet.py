@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
@@ -14,6 +14,7 @@ import click
 import msgspec
 
 from deploy.server.config import load_settings
+from deploy.server.data.scrub import PLACES, Place
 from deploy.server.data_directory import lock
 from deploy.tools.cli.discovery import fleet_client, fleet_directory
 from deploy.tools.cli.errors import CommandError, errors_as_json
@@ -169,6 +170,17 @@ def show_fleet(directory: Path, cluster: str | None, as_json: bool) -> NoReturn:
     exit_with_status(found, cluster, as_json)
 
 
+def scrub_lines(nodes: Sequence[Mapping[Place, int]]) -> Iterator[str]:
+    """Yield the oldest time at which each place was last read in full, given the Unix times of some nodes."""
+    from deploy.server.monitoring.status import utc_text
+
+    for place in PLACES:
+        if times := [node[place] for node in nodes if place in node]:
+            oldest = utc_text(min(filter(None, times), default=0) * 1_000_000)
+            unread = f"not yet on {times.count(0)} of {len(times)} node(s)" if 0 in times else ""
+            yield f"{place} last read in full: {', '.join(filter(None, [oldest and f'{oldest} or later', unread]))}"
+
+
 def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> NoReturn:
     """Print a fleet's status, and exit with status 1 if it has a problem."""
     from deploy.server.text_tables import show, table
@@ -187,6 +199,10 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
                 host.name, host.region, host.zone, f"{host.address}:{host.port}", host.release, state, nodes
             )
         show(listing)
+        shown = {node.identifier for placement in found.placements for node in placement.all_nodes}
+        notes = [note for each in found.hosts for name, note in each.scrub.items() if cluster is None or name in shown]
+        for line in scrub_lines([note.read_at for note in notes]):
+            click.echo(line)
         for each in found.hosts:
             for warning in each.warnings:
                 click.echo(f"warning: host {each.host.name}: {warning}")

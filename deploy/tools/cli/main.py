@@ -53,6 +53,7 @@ from deploy.tools.cli.mcp import mcp
 from deploy.tools.cli.node import member, storage
 from deploy.tools.cli.options import file_option, json_option, option
 from deploy.tools.cli.remembered import recall, remember
+from deploy.tools.cli.salvage import salvage
 from deploy.tools.cli.sandbox import sandbox
 from deploy.tools.cli.scrub import scrub
 from deploy.tools.cli.serve import serve
@@ -395,7 +396,7 @@ def _add_alias(group: click.Group, command: click.Command, name: str | None = No
 _GROUPS = (
     click.Group(
         "data",
-        [backup, branch, export, history, import_database, restore, scrub, undo, usage, verify],
+        [backup, branch, export, history, import_database, restore, salvage, scrub, undo, usage, verify],
         help="Back up, restore, import, export and check data, and show or undo its changes.",
     ),
     click.Group("node", [debug, member, storage], help="Diagnose a node, and manage members and storage nodes."),

@@ -22,7 +22,7 @@ from deploy.tools.cli.errors import (
     NumberRange,
     errors_as_json,
 )
-from deploy.tools.cli.fleet import show_fleet
+from deploy.tools.cli.fleet import scrub_lines, show_fleet
 from deploy.tools.cli.hosts import hosts_status
 from deploy.tools.cli.options import become_account, directory_option, file_option, json_option, option, seconds_option
 from deploy.tools.cli.sandbox import cluster_status
@@ -103,6 +103,7 @@ def _show_single_host(directory: Path, as_json: bool) -> None:
     text = f"ready: one host, with the API at {url} and clusters on port {port}; `boreal cluster list` shows them"
     disk = administer(directory, ShowDisk())
     lines = [f"problem: {each}" for each in disk["problems"]] or [text]
+    lines += scrub_lines([note["read_at"] for note in disk.get("scrub", {}).values()])
     lines += [f"warning: {each}" for each in disk["warnings"]]
     document = {"ready": not disk["problems"], "api_url": url, "pg_port": port, **disk}
     click.echo(json.dumps(document) if as_json else "\n".join(lines))

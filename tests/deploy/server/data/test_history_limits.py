@@ -198,13 +198,13 @@ def test_the_archive_stands_in_for_what_it_has(tmp_path: Path, monkeypatch: pyte
     shutil.move(archive, tmp_path / "away")
     with pytest.raises(BackupError), default_node(data, archive=archive):
         pass
-    assert tables == {each.name for each in data.glob("view.replaced/*.sst")} != set()
+    assert tables == {each.name for each in data.glob("view/*.sst")} != set()
     shutil.move(tmp_path / "away", archive)
     with default_node(data) as node:  # without the setting, the base snapshot comes back
         assert value(node, "SELECT count(*) FROM t") == ROW_COUNT + 1
         until(node, lambda: not archive_of(data))
     assert verify_directory(data).ok
-    assert not (data / "view.replaced").exists()
+    assert not any(data.glob("view.*"))
 
 
 @pytest.mark.release

@@ -14,8 +14,9 @@ from types import SimpleNamespace
 import pytest
 
 from deploy.server.data.view_consumer import COLUMNS_NAME, VIEW_NAME, ViewAheadOfLog, ViewConsumer, mark_damaged
+from journal.errors import HistoryDiffers
 from journal.event import Event
-from storage.encoding.versions import DamagedView
+from storage.view import StorageView
 
 
 def event(position: int, commit_ts: int, part: int = 0, more: bool = False) -> Event:
@@ -56,9 +57,15 @@ def test_log_catches_up_and_continues_in_one_batch() -> None:
 def test_diverging_history_is_detected() -> None:
     subject, taken = view_ahead_at(5)
     subject.apply([event(4, 44)])
-    with pytest.raises(DamagedView, match="position 5 at 50, but the journal has it at 55"):
+    with pytest.raises(HistoryDiffers, match="position 5 at 50, but the journal has position 5 at 55"):
         subject.apply([event(5, 55), event(6, 60)])
     assert taken == []
+
+
+def test_a_newer_commit_at_an_earlier_position_is_not_skipped() -> None:
+    subject, _ = view_ahead_at(5)
+    with pytest.raises(HistoryDiffers):
+        subject.apply([event(3, 51)])
 
 
 @pytest.mark.parametrize(
@@ -74,7 +81,7 @@ def test_saved_columns_are_deleted_with_the_storage_view(tmp_path: Path, lose: C
     async def start() -> None:
         ViewConsumer(tmp_path, 1 << 20).close()
 
-    asyncio.run(start())
+    StorageView(tmp_path / VIEW_NAME).close()
     (columns := tmp_path / COLUMNS_NAME).mkdir()
     asyncio.run(start())
     assert columns.exists()
