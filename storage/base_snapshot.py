@@ -31,7 +31,7 @@ from journal.event import Event
 from storage import steps
 from storage.comparison import contents
 from storage.encoding.bounds import ALL_KEYS, Bounds
-from storage.encoding.versions import failure
+from storage.encoding.versions import failure, is_read_error
 from storage.view import StorageView
 
 CACHE_BYTES = 8 << 20
@@ -40,6 +40,7 @@ STEP_SECONDS = 0.002
 COLLECT_KEYS = 200
 READ_VERSIONS = 1000
 READ_PAUSE_SECONDS = 0.01
+_DISPENSABLE = ("OPTIONS-", "LOG")  # RocksDB writes these anew, whatever they hold
 
 
 def open_base(path: Path, bounds: Bounds = ALL_KEYS) -> StorageView:
@@ -173,7 +174,11 @@ def copy_durably(source: Path, target: Path) -> None:
     """Copy a directory of files and fsync the copy. Hard links would share any corrupt block."""
     target.mkdir()
     for file in sorted(source.iterdir()):
-        shutil.copyfile(file, target / file.name)
+        try:
+            shutil.copyfile(file, target / file.name)
+        except OSError as error:
+            if not (is_read_error(error) and file.name.startswith(_DISPENSABLE)):
+                raise
         with (target / file.name).open("rb") as copied:
             system.fsync(copied.fileno())
     fsync_directory(target)

@@ -2,7 +2,8 @@
 
 The files are opened read-only, a few at a time and with a cache of their own, so no block that a node has cached hides
 damage. Opening checks CURRENT and the MANIFEST, and the footer, index and filter of each table file. A scan of all keys
-checks the other blocks, except for some that hold only deleted keys.
+checks the other blocks, except for some that hold only deleted keys. Damage to the short list of a filter's blocks is not
+reported, because RocksDB then works without that filter.
 
 The owner may replace files meanwhile, and a disk may fail once. An error therefore counts only if it is repeated after
 the files have been opened again.
@@ -113,8 +114,8 @@ class _Scan:
         while not self.is_finished:
             end = _number(self.cursor) + max(self._width, 1)
             high = end.to_bytes(_KEY_BYTES) if end < _KEYS_END else None  # it must outlive the iterator
-            options: Any = read_options(skipped_max=SKIPPED_MAX if self._width else 0)
-            options.fill_cache(False)
+            # It must fill the cache, or RocksDB would not read the blocks of the filters.
+            options = read_options(skipped_max=SKIPPED_MAX if self._width else 0)
             if high is not None:
                 options.set_iterate_upper_bound(high)
             iterator = database.iter(read_opt=options)

@@ -8,6 +8,7 @@ because a newer one may have been in the damaged block.
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from itertools import groupby
@@ -60,6 +61,7 @@ def rebuild_manifest(path: Path) -> None:
         raise CorruptData(f"its list of files cannot be rebuilt: {error}") from error
     if not before or table_files() != before:
         raise CorruptData("its list of files is lost, and a table file is damaged too")
+    shutil.rmtree(path / "lost", ignore_errors=True)  # where RocksDB has put the old MANIFEST
 
 
 def copy_readable(damaged: Path, path: Path) -> list[Bounds]:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-import os
+import shutil
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,14 @@ from click.testing import CliRunner
 
 from deploy.control.service.wake_file import read_position
 from deploy.tools.cli.scheduled_check import check
+from storage.comparison import contents
+from storage.encoding.bounds import SYSTEM_KEYS, Bounds
+from storage.encoding.versions import SENTINEL
+from storage.view import StorageView
 from tests.bucket import bucket
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.control.service.aws import Service, cluster_command, fetch
+from tests.deploy.server.data.damage import flip, largest
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
@@ -58,10 +65,23 @@ def test_verification_yields_and_finds_damage(tmp_path: Path) -> None:
         assert fleet.run(0, first, "SELECT count(*) FROM t") == [(50000,)]
         until(lambda: len(list(tmp_path.glob(f"*/*/clusters/{'?' * 26}*/maintenance/verification.json"))) == 3)
         assert not any(host.warnings for host in fleet.status().hosts)
+        until(lambda: all(fleet.status().hosts[0].scrub[first["identifier"]].read_at.values()))
+        assert "tables last read in full: 2" in boreal("status", first["identifier"], "--data", fleet.data(0))
+
+        # The member is woken, and repairs a flipped bit by itself.
+        fleet.sleep()
+        flip(largest(directory / "data/view"))
+        flipped_at = time.time()
+        until(lambda: float(outcome(directory, "verification")["began_at"]) > flipped_at)
+        assert {node.number for node in fleet.placement_of(0, first).voters} == {1, 2, 3}
+
+        # A wrong row with a right checksum makes the fleet replace it.
         fleet.stop(2)  # without the witness, the member cannot be rebuilt yet
-        with max(directory.glob("data/view/*.sst"), key=lambda each: each.stat().st_size).open("r+b") as file:
-            file.seek(10_000)
-            file.write(b"damage")
+        fleet.stop(0)
+        with closing(StorageView(directory / "data/view")) as view:
+            stored, _ = next(contents(view, bounds=Bounds(SYSTEM_KEYS.high, SENTINEL)))
+            view.written_database().delete(stored)
+        fleet.start(0)
         until(lambda: "the verification of 1 cluster" in str(fleet.status().hosts[0].warnings))
         while "the verification" not in (shown := str(fleet.services[1].call("GetOverview")["fleet"]["problems"])):
             time.sleep(0.2)
@@ -90,12 +110,35 @@ def test_three_hosts_rebuild_damaged_members_but_ignore_a_tenants_rows(tmp_path:
             file.write(b"damaged!")
         with fleet.connect(0, cluster) as session, session.transaction():
             until(lambda: 4 in [node.number for node in fleet.placement_of(0, cluster).voters])
-            running = [f"--data={directories[0] / 'data'}", "--running"]
-            assert CliRunner().invoke(check, running).exit_code == 0
+            boreal("data", "scrub", "--data", directories[0] / "data")
             fleet.settle()
             assert fleet.nodes_of(cluster)[-1] == (1, "member")
             assert fleet.run(1, cluster, "TABLE c") == [(47114711,)]
-            with min(directories[0].glob("data/journal/events/events-*")).open("r+b") as file:
-                file.seek(200)
-                file.write(b"damaged!")
-            assert CliRunner().invoke(check, running).exit_code == os.EX_DATAERR
+
+
+def test_a_single_host_repairs_a_sleeping_cluster(tmp_path: Path) -> None:
+    with Service(tmp_path, idle_seconds=0.3, verify_seconds=2) as service:
+        made = json.loads(cluster_command(service.directory, "create", "shop", "--json"))
+        fetch(made["url"], "CREATE TABLE t AS SELECT g, md5(g::text) FROM generate_series(1, 20000) g")
+        directory = service.directory / "clusters" / made["identifier"]
+        until(lambda: outcome(directory, "verification").get("began_at"))
+        assert "tables last read in full: 2" in boreal("status", "--data", service.directory)
+        flip(largest(directory / "data/view"))
+        flipped_at = time.time()
+        until(lambda: float(outcome(directory, "verification")["began_at"]) > flipped_at)
+        assert fetch(made["url"], "SELECT count(*) FROM t WHERE md5 = md5(g::text)") == [(20000,)]
+        assert json.loads(boreal("status", "--json", "--data", service.directory))["problems"] == []
+
+
+def test_a_member_without_its_journal_is_replaced_and_its_tables_are_kept(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, EAST, EAST, idle_seconds=0.3) as fleet:
+        cluster = fleet.client().create_cluster()
+        fleet.run(0, cluster, "CREATE TABLE t (i int PRIMARY KEY)")
+        fleet.run(0, cluster, "INSERT INTO t VALUES (1)")
+        fleet.sleep()
+        shutil.rmtree(fleet.data(1) / "clusters" / cluster["identifier"] / "data/journal")
+        with fleet.connect(0, cluster) as session, session.transaction():
+            until(lambda: 4 in [node.number for node in fleet.placement_of(0, cluster).voters])
+        assert fleet.run(1, cluster, "TABLE t") == [(1,)]
+        until(lambda: "cannot be compared" in str([host.warnings for host in fleet.status().hosts]))
+        assert any(fleet.data(1).glob("clusters/set-aside/*/data/view/*.sst"))

@@ -36,7 +36,9 @@ def load(node: Server, first: int, end: int) -> None:
     with node.connect() as connection:
         if not first:
             connection.execute("CREATE TABLE other AS SELECT 0 AS id, 'sound' AS payload")
-            connection.execute("CREATE TABLE t (id int PRIMARY KEY, payload text); CREATE INDEX ON t (left(payload, 9))")
+            connection.execute(
+                "CREATE TABLE t (id int PRIMARY KEY, payload text); CREATE INDEX ON t (left(payload, 9))"
+            )
         for start in range(first, end, 200):
             with connection.cursor().copy("COPY t FROM STDIN") as stream:
                 for number in range(start, min(start + 200, end)):

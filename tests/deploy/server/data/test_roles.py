@@ -29,6 +29,7 @@ from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.placer import Placer
 from storage.ranges.range_map import DURABLE_KEY, END_KEY, FIRST_KEY, RANGE_PREFIX, KeyRange, RangeReplica
 from storage.view import StorageView
+from tests.deploy.server.data.damage import fingerprint, flip, largest
 from tests.server import free_port
 
 FULL, WITHOUT_TABLES = "journal,storage,frontend", "journal"
@@ -176,6 +177,13 @@ def test_a_full_member_gives_up_its_tables_only_to_serving_replicas(tmp_path: Pa
             beginning = member.node.replica.events.beginning
         report = verify_directory(member.directory)
         assert (report.ok, report.has_tables, report.base) == (True, False, durable)
+
+        # A damaged base snapshot from another member replaces nothing.
+        before = fingerprint(member.directory)
+        flip(largest(shutil.copytree(tmp_path / "whole", member.directory / RECEIVED_FILES_NAME)))
+        write_received(SystemDisk(), str(member.directory), beginning)
+        install_received_base(SystemDisk(), member.directory, has_tables=False)
+        assert fingerprint(member.directory) == before
 
         joining = Member(tmp_path / "joining")
         shutil.copytree(tmp_path / "whole", joining.directory / RECEIVED_FILES_NAME)
