@@ -119,7 +119,11 @@ async def share(base: Path, view: StorageView) -> None:
 
 
 def remove_unfinished(base: Path) -> None:
-    """Delete what an interrupted `rebuild` or `share` has left."""
+    """Delete what an interrupted `rebuild` or `share` has left, or finish it if only its last step is missing."""
+    if not base.exists() and base.with_name("base.replaced").exists():
+        for copy in filter(Path.exists, (base.with_name("base.new"), base.with_name("base.links"))):
+            copy.rename(base)
+            fsync_directory(base.parent)
     for name in ("base.links", "base.new", "base.replaced"):
         shutil.rmtree(base.with_name(name), ignore_errors=True)
 

@@ -41,7 +41,7 @@ from journal.remote.client import EventsUnavailable, JournalClient
 from journal.remote.messages import TRANSACTION_ID
 from storage.base_snapshot import link_files
 from storage.encoding.bounds import NO_KEYS, Bounds
-from storage.encoding.versions import is_corruption, is_read_error
+from storage.encoding.versions import DamagedView, is_corruption, is_read_error
 from storage.maintenance import COLLECT_SECONDS, maintain
 from storage.mvcc.derived_indexes import derived_until
 from storage.optimizations import ENABLED
@@ -426,6 +426,10 @@ class StorageNode:
         if replica.is_expendable:
             logger.warning("abandoned the new copy of range %s: %s", view.bounds, error)
             self._discard(replica, ".old")
+        elif isinstance(error, DamagedView) and error.may_be_transient:
+            self._close(replica)
+            self._damaged.append(view.path)  # not renamed, so that the next start tries again
+            logger.error("%s; keeping it until range %s has been copied again", error, view.bounds)
         elif isinstance(error, CorruptData):
             self._damaged.append(path := self._discard(replica, ".damaged"))
             logger.error("%s; keeping it as %s until range %s has been copied again", error, path, view.bounds)

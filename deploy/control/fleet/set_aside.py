@@ -1,5 +1,7 @@
 """The files of removed members, which a host erases only when their cluster is known to have all their commits.
 
+They also stay until the cluster has all its voters again, because until then they may be its second copy of the tables.
+
 member removed ─▶ clusters/set-aside/ ─▶ a current member looks for its last hash ─▶ found: erased
                                                                                   ├▶ not found: a problem
                                                                                   └▶ unknown: a warning
@@ -38,6 +40,7 @@ class SetAside:
         self._store = store
         self._supervisor = supervisor
         self._unknown: set[Path] = set()
+        self._contained: set[Path] = set()
         links.serve(_CONTAINS, self._serve_contains)
         tasks.repeat("check the files of removed members", self._check, CHECK_SECONDS)
 
@@ -53,14 +56,17 @@ class SetAside:
     async def _check(self) -> None:
         found, failure = self._store.all_set_aside(), None
         self._unknown &= found.keys()
+        self._contained &= found.keys()
         for directory, key in found.items():
             if (directory / DIFFERS_NAME).exists():
                 continue  # even if the cluster is deleted, which may be a step in replacing it with this copy
-            if key in self._state.deleted:
+            placement = self._state.placements.get(key)
+            is_replaced = placement is not None and len(placement.voters) >= len(placement.slots)
+            if key in self._state.deleted or (directory in self._contained and is_replaced):
                 await self._store.erase_set_aside(directory)
-            elif directory not in self._unknown:
+            elif directory not in self._unknown | self._contained:
                 try:
-                    await self._decide(directory, self._state.placements.get(key))
+                    await self._decide(directory, placement)
                 except Unavailable as error:
                     failure = error
         if failure is not None:
@@ -70,7 +76,7 @@ class SetAside:
         note = read_history(directory) if read_wake_time(directory) != 0 else None
         is_contained = await self._ask(placement, note.end) if note and placement else None
         if is_contained:
-            await self._store.erase_set_aside(directory)
+            self._contained.add(directory)
         elif is_contained is None:
             self._unknown.add(directory)
         else:

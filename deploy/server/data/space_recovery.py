@@ -17,7 +17,8 @@ from pathlib import Path
 from deploy.server.data.branches import ORIGIN_NAME
 from deploy.server.data.disk_space import DiskSpace
 from journal.errors import BorealError, CorruptData
-from storage.base_snapshot import read_all, rebuild, remove_unfinished, share
+from storage.base_snapshot import rebuild, remove_unfinished, share
+from storage.file_check import check_files
 from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
@@ -96,7 +97,8 @@ class SpaceRecovery:
     async def _share(self) -> None:
         if not self._is_shared:
             logger.warning("disk space is short, so the base snapshot will share the files of the storage view")
-            await read_all(self._view, pause_seconds=0)  # this is the last chance to rebuild it from elsewhere
+            for _ in check_files(self._view.path):  # this is the last chance to rebuild it from elsewhere
+                await asyncio.sleep(0)
         position = self._view.frontier.position
         await share(self._base, self._view)
         self._shared_position, self._is_shared = position, True

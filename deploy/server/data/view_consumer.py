@@ -47,7 +47,7 @@ from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read
 from journal.log.event_log import EventLog
 from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
-from storage.base_snapshot import COLLECT_KEYS, copy_durably, discard, open_base
+from storage.base_snapshot import COLLECT_KEYS, copy_durably, discard, open_base, remove_unfinished
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import DamagedView, ViewUnavailable, is_read_error
 from storage.file_check import check_files
@@ -230,6 +230,7 @@ class ViewConsumer:
         self._frontier = Frontier(0, 0)  # of the storage view that was found, even if it is damaged
 
         shutil.rmtree(directory / NEW_NAME, ignore_errors=True)
+        remove_unfinished(directory / BASE_NAME)
         self.was_rebuilt = install_rebuilt(directory)
         try:
             if self._path.exists():

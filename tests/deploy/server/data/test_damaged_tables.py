@@ -269,6 +269,14 @@ def test_a_rebuild_survives_a_crash(written: Path, tmp_path: Path, step: str) ->
 
 
 @slow
+def test_a_crash_between_two_base_snapshots_loses_neither(written: Path, tmp_path: Path) -> None:
+    node = copy_of(written, "based", tmp_path)
+    (node.data / "base").rename(node.data / "base.replaced")
+    (node.data / "view").rename(node.data / "base.new")
+    assert_works(node)
+
+
+@slow
 @pytest.mark.parametrize("is_base_sound", [True, False])
 def test_a_disk_that_cannot_hold_both_views(
     written: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_base_sound: bool
