@@ -76,6 +76,7 @@ nav:
       - docs/internals/statement-execution.md
       - docs/internals/storage.md
       - docs/internals/consensus.md
+      - docs/internals/deletion.md
       - docs/internals/testing.md
       - docs/internals/optimizations.md
       - docs/internals/failure-scenarios.md

@@ -136,12 +136,12 @@ groups:
         annotations:
           summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} cannot read or repair its {{ $labels.place }}. Run `boreal status` for the details."
       - alert: BorealScrubOverdue
-        expr: "time() - boreal_scrub_timestamp_seconds > 1209600"
+        expr: "time() - boreal_scrub_timestamp_seconds > 1814400"
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} has not read its {{ $labels.place }} in full for two weeks. Run `boreal data scrub`."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} has not read its {{ $labels.place }} in full for three weeks. Run `boreal data scrub`."
       - alert: BorealHistoryShortens
         expr: "boreal_history_ratio > 0.7"
         for: 5m

@@ -640,7 +640,7 @@ class Node:
             return
         self.fatal = error
         if (status := exit_status(error, is_member=self.config.node.is_member)) == EXIT_VIEW:
-            mark_damaged(self._context.directory, may_be_transient=_may_be_transient(error))
+            mark_damaged(Path(self.config.node.data_directory), may_be_transient=_may_be_transient(error))
             logger.critical("the node is stopping: %s; the next start rebuilds a damaged storage view", error)
         elif status != EXIT_AGAIN:
             logger.log(stop_log_level(error), "the node is stopping: %s", error)

@@ -151,6 +151,7 @@ def test_a_full_member_gives_up_its_tables_only_to_serving_replicas(tmp_path: Pa
         async with member.running(FULL):
             await member.put_range("serving")
         shutil.copytree(member.directory / "base", tmp_path / "whole")
+        beginning = member.node.replica.events.beginning
         async with member.running(WITHOUT_TABLES):
             pass
         assert member.stored("view") == member.stored("base") == (SYSTEM_KEYS, None)
@@ -174,7 +175,6 @@ def test_a_full_member_gives_up_its_tables_only_to_serving_replicas(tmp_path: Pa
             await member.put(DURABLE_KEY, durable.to_bytes(8))
             await member.write_until(lambda: member.begins > durable and f"position {durable} " in member.held_by)
             assert member.begins == durable + 1
-            beginning = member.node.replica.events.beginning
         report = verify_directory(member.directory)
         assert (report.ok, report.has_tables, report.base) == (True, False, durable)
 
