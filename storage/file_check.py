@@ -2,8 +2,8 @@
 
 The files are opened read-only, a few at a time and with a cache of their own, so no block that a node has cached hides
 damage. Opening checks CURRENT and the MANIFEST, and the footer, index and filter of each table file. A scan of all keys
-checks the other blocks, except for some that hold only deleted keys. Damage to the short list of a filter's blocks is not
-reported, because RocksDB then works without that filter.
+checks the other blocks, except for some that hold only deleted keys. Damage to the short list of a filter's blocks is
+not reported, because RocksDB then works without that filter.
 
 The owner may replace files meanwhile, and a disk may fail once. An error therefore counts only if it is repeated after
 the files have been opened again.

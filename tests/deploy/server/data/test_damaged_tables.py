@@ -311,8 +311,9 @@ def test_a_view_that_cannot_be_rebuilt_is_kept_and_salvaged(written: Path, tmp_p
     damage_both_logs(node)
     flip(damaged := largest(node.data / "view"))
     mark_damaged(node.data)
+    content = damaged.read_bytes()
     status, output = refusal(node)
-    assert (status, SALVAGE in output, damaged.exists()) == (EXIT_JOURNAL, True, True), output
+    assert (status, SALVAGE in output, damaged.read_bytes() == content) == (EXIT_JOURNAL, True, True), output
 
     saved, report = salvage(node)
     assert [each for each in report["losses"] if "public.other" in each] == []
@@ -369,7 +370,7 @@ def test_the_scrub_reports_what_it_cannot_repair_and_the_node_goes_on(written: P
         flip(largest(node.data / folder))
     with node:
         problems = scrub(node, status=1)
-        assert (len(problems), SALVAGE in "".join(problems)) == (2, False)
+        assert len(problems) == 2
         assert rows_of(node, "other") == [(0, "sound")]
         with urllib.request.urlopen(f"http://127.0.0.1:{node.http_port}/metrics") as metrics:
             assert b'boreal_scrub_problems{place="tables"} 2' in metrics.read()

@@ -20,7 +20,7 @@ from deploy.server.data.scrub import Pass, Place, PlaceStatus, Scrubber, load_pl
 
 
 @pytest.fixture(autouse=True)
-def starts_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def starts_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrub, "START_SECONDS", 0)
 
 

@@ -173,6 +173,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
             view=None, placer=None, lag_seconds=None, range_views=None, versions=SimpleNamespace(fill=0)
         ),
         archiver=None,
+        scrubber=SimpleNamespace(places=[]),
         retention=None,
         local_gateways=None,
         memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),
