@@ -26,7 +26,7 @@ from deploy.control.fleet.identity import ensure_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
-from deploy.control.fleet.monitor import FleetMonitor
+from deploy.control.fleet.monitor import SCRUB, FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
 from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.port import FleetPort
@@ -59,7 +59,6 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
 from deploy.control.service.tables import FILE_NAME as RECORDS_NAME
 from deploy.control.service.tables import Tables, stored_rows
-from deploy.control.service.wake_file import ScrubNote
 from deploy.server.config import ConfigError
 from deploy.server.data.disk_space import default_reserve_bytes
 from deploy.server.sandbox.faults import Faults, FaultyNetwork
@@ -82,7 +81,6 @@ JOIN_WARNING_SECONDS = 15.0
 _LISTED_MAX = 3
 _WARNINGS = Kind[bool, list[str]]("warnings")
 _DIFFERENCES = Kind[bool, list[str]]("differences")
-_SCRUB = Kind[bool, dict[str, ScrubNote]]("scrub")
 _FULL_DISK = Kind[bool, str]("full disk")
 _IS_READY = Kind[bool, bool]("is ready")
 
@@ -178,7 +176,6 @@ class FleetHost:
         links.serve(DRAIN, self._drain)
         links.serve(PUBLISH, self._publish_now)
         links.serve(_WARNINGS, self._warnings)
-        links.serve(_SCRUB, maintenance.scrub_notes)
         links.serve(_DIFFERENCES, self._differences)
         links.serve(_FULL_DISK, lambda _: self.metering.full_disk())
         links.serve(_IS_READY, self._is_ready)
@@ -371,7 +368,7 @@ class FleetHost:
             has_caught_up = False
         else:
             with contextlib.suppress(Unavailable):  # release 0.2.0 does not know the request
-                status.scrub = await self._links.call(host.name, _SCRUB, True)
+                status.scrub = await self._links.call(host.name, SCRUB, True)
             problems += [f"host {host.name}: {each}" for each in scrub_problems(status.scrub)]
         if (presence := self._links.present.get(host.name)) is None:
             status.state = "lost" if host.name in self._repair.lost else "silent"

@@ -22,6 +22,7 @@ from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.monitor import NODE_SECONDS_MAX, Monitor, NodeReport, Sample
 from deploy.control.service.operations import Response
 from deploy.control.service.supervisor import Supervisor
+from deploy.control.service.wake_file import ScrubNote
 from journal.channel import Kind
 
 SURVEY_SECONDS = 1.5
@@ -38,6 +39,7 @@ class HostReport(msgspec.Struct):
     problems: list[str]
 
 
+SCRUB = Kind[bool, dict[str, ScrubNote]]("scrub")
 _ECHO = Kind[bool, bool]("echo")
 _HOST_REPORT = Kind[bool, HostReport]("host report")
 _NODE_REPORT = Kind[str, NodeReport]("node report")
@@ -75,6 +77,7 @@ class FleetMonitor(Monitor):
         self._reports: dict[str, HostReport] = {}
         self._surveying, self._surveyed_at = asyncio.Lock(), 0.0
         links.serve(_ECHO, lambda body: asyncio.sleep(0, body))
+        links.serve(SCRUB, maintenance.scrub_notes)
         links.serve(_HOST_REPORT, self._host_report)
         links.serve(_NODE_REPORT, self.node_report)
 

@@ -22,6 +22,7 @@ from deploy.control.service.maintenance import Maintenance, scrub_problems
 from deploy.control.service.metering import Metering
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
+from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.tables import Tables
 from deploy.server.admin.api import SERVICE_SOCKET_NAME
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
@@ -94,14 +95,14 @@ class Administration:
 
     def __init__(
         self,
-        directory: Path,
+        settings: ServiceSettings,
         store: ClusterStore,
         tables: Tables,
         metering: Metering,
         maintenance: Maintenance,
         override: Override,
     ) -> None:
-        self._directory = directory
+        self._directory = settings.directory
         self._accounts = store.accounts
         self._tables = tables
         self._metering = metering

@@ -181,9 +181,7 @@ async def _serve(
         monitor = fleet.monitor if fleet else Monitor(store, supervisor, maintenance)
         operations = Operations(settings, store, lifecycle)
         calls = fleet.calls if fleet else SingleHost(settings, store, operations, supervisor, monitor)
-        operator = Administration(
-            settings.directory, store, tables, metering, maintenance, (fleet or operations).override
-        )
+        operator = Administration(settings, store, tables, metering, maintenance, (fleet or operations).override)
         destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
         router = Router(settings, destinations, ServerCertificates(settings, files))
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
