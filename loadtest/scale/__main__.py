@@ -7,6 +7,7 @@
     python -m loadtest.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
     python -m loadtest.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
     python -m loadtest.scale pushdown     the bytes and round trips of scans and a join at a gateway (1 min)
+    python -m loadtest.scale snapshot     each process's share of a base snapshot with four storage nodes (4 min)
 
 Each command prints its results, and exits with status 1 if a request has failed or a result is wrong.
 """
@@ -16,7 +17,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import bulk, inserts, processes, pushdown, skew, storage, throughput
+from loadtest.scale import bulk, inserts, processes, pushdown, skew, snapshot, storage, throughput
 
 
 def main() -> None:
@@ -60,6 +61,11 @@ def main() -> None:
     command.set_defaults(run=lambda given: skew.run(given.nodes, given.rate, given.load_max))
     command = commands.add_parser("pushdown", help="the bytes and round trips of scans and a join")
     command.set_defaults(run=lambda given: pushdown.run())
+    command = commands.add_parser("snapshot", help="the cost of a base snapshot by range, by process")
+    command.add_argument("--nodes", type=int, default=4, help="storage nodes")
+    command.add_argument("--data-mb", type=int, default=256)
+    command.add_argument("--range-mb", type=int, default=16, help="range_bytes_max")
+    command.set_defaults(run=lambda given: snapshot.run(given.nodes, given.data_mb, given.range_mb))
     given = parser.parse_args()
     sys.exit(0 if given.run(given) else 1)
 

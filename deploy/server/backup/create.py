@@ -59,17 +59,15 @@ from deploy.server.backup.listing import (
 from deploy.server.backup.manifests import FileUploader, list_manifests, put_manifest, remove_incomplete
 from deploy.server.backup.parts import Part, in_key_order, list_of
 from deploy.server.backup.planning import RestorePoint, plan
-from deploy.server.backup.range_copies import locate
+from deploy.server.backup.range_copies import locate, read_every_key
 from deploy.server.backup.range_uploads import RangeUploads
 from deploy.server.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.server.backup.target import BackupError, Item, Missing, OtherHistory, OtherRecipients, Removed, Unreachable
-from deploy.server.backup.threads import paced
 from deploy.server.keys.directory import kms_key_of
 from journal.errors import CorruptData
 from journal.log.event_records import bodies_of
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
-from storage.comparison import contents
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import FIRST_KEY
 from storage.view import Frontier, StorageView
@@ -579,9 +577,7 @@ class BackupWriter:
             raise BackupError(f"parts of {self.target}/{folder} were deleted while it was written")
         position, commit_ts = max([part.base for part in parts])[:2]
         stem = f"{folder}/{oldest:016d}-{position:016d}-{commit_ts:016d}-{len(stored)}"
-        manifest = self.target.put_checked(
-            stem, self.target.suffix, [msgspec.json.encode(list_of(parts))]
-        )
+        manifest = self.target.put_checked(stem, self.target.suffix, [msgspec.json.encode(list_of(parts))])
         byte_count = sum([part.base.byte_count for part in parts])
         return self._add_base(Base(position, commit_ts, folder, manifest, byte_count, position - oldest))
 
@@ -600,8 +596,7 @@ class BackupWriter:
 def read_through(path: Path, bounds: Bounds) -> Frontier:
     """Read a closed storage view of these keys once, so that corruption is not backed up. Return its frontier."""
     with closing(StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)) as view:
-        for _ in paced(contents(view)):
-            pass
+        read_every_key(view)
         return view.frontier
 
 

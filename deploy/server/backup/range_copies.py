@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import chain
 from pathlib import Path
 
 from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_locations
@@ -26,7 +27,9 @@ from journal.errors import BorealError
 from journal.runtime.host import real_environment
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
+from storage.encoding import keys
 from storage.encoding.bounds import Bounds
+from storage.encoding.versions import SENTINEL, stored_between
 from storage.ranges.range_map import range_name
 from storage.ranges.transfer import fetch_range
 from storage.view import Frontier, StorageView
@@ -70,12 +73,19 @@ def copy_replica(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Pa
     try:
         if view.frontier.position < position_min:
             raise BackupError(f"it is at position {view.frontier.position}, before position {position_min}")
-        for _ in paced(contents(view)):
-            pass
+        read_every_key(view)
     except BaseException:
         view.close()
         raise
     return view
+
+
+def read_every_key(view: StorageView) -> None:
+    """Read a view's rows and its own records, such as the queue of garbage. Raise CorruptData if a block is damaged."""
+    database, first_row = view.written_database(), max(view.bounds.low, keys.prefix(1, 0))
+    before, after = stored_between(database, b"", first_row), stored_between(database, view.bounds.high, SENTINEL)
+    for _ in paced(chain(before, contents(view), after)):
+        pass
 
 
 def endpoint_of(locations: RangeLocations) -> Endpoint:

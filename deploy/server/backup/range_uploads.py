@@ -140,8 +140,7 @@ class RangeUploads:
                 elif futures := [each.future for each in self._running.values()]:
                     wait(futures, range_copies.RETRY_SECONDS, FIRST_COMPLETED)
                 else:
-                    time.sleep(range_copies.RETRY_SECONDS)
-                    self._is_map_stale = True
+                    self._await_replicas()
 
     # ---- the keys that remain ----------------------------------------------------------------------------------------
 
@@ -153,6 +152,13 @@ class RangeUploads:
                 self._pending[bounds.low] = _Range(bounds, _by_preference(location))
         self._nodes = {node for each in self._pending.values() for node in each.replicas}
         return locations
+
+    def _await_replicas(self) -> None:
+        """Pause while nothing can be done. Raise BackupError if the remaining ranges have long had no replica."""
+        if self._pending and not self._nodes:
+            self._check_deadline(min(self._pending), "it has no serving replica")
+        time.sleep(range_copies.RETRY_SECONDS)
+        self._is_map_stale = True
 
     def _uncovered(self, bounds: Bounds) -> Iterator[Bounds]:
         """Yield the runs of these keys that no part has."""
@@ -203,8 +209,6 @@ class RangeUploads:
                 self._start(channels, helper, each, is_help=True)
                 helpers.remove(helper)
 
-        if not self._running and not self._nodes:  # `copy_range` waits for a replica, or explains that there is none
-            return next(iter(self._pending.values()), None)
         waiting = paced(self._pending.values() if unable else ())
         return next((each for each in waiting if self._owner(each) in unable and not self._attempts_at(each)), None)
 
@@ -260,11 +264,13 @@ class RangeUploads:
         self._is_map_stale = True
         if refused.cannot_upload:
             self._problems[node] = refused
-            return
+        elif not self._attempts_at(of) and all(each in self._failures[low] for each in of.replicas):
+            self._check_deadline(low, f"{node.name}: {refused.reason}")
 
-        has_alternative = self._attempts_at(of) or any(each not in self._failures[low] for each in of.replicas)
-        if not has_alternative and now > self._deadlines.setdefault(low, now + range_copies.COPY_SECONDS_MAX):
-            raise BackupError(f"no replica could upload the range {range_name(low)}; {node.name}: {refused.reason}")
+    def _check_deadline(self, low: bytes, reason: str) -> None:
+        now = time.monotonic()
+        if now > self._deadlines.setdefault(low, now + range_copies.COPY_SECONDS_MAX):
+            raise BackupError(f"no replica could upload the range {range_name(low)}; {reason}")
 
     def _confirm(self) -> Iterator[Part]:
         """Write the manifests of the uploads whose files the writer finds. The other ranges are pending again."""
@@ -286,7 +292,7 @@ class RangeUploads:
         problems = [f"{node.name}: {self._problems[node].reason}" for node in of.replicas if node in self._problems]
         if not self._copy_reason:
             logger.warning("ranges pass through this member, because no replica uploads them: %s", "; ".join(problems))
-        self._copy_reason = "; ".join(problems) or "a range had no serving replica"
+        self._copy_reason = "; ".join(problems)
 
         with range_copies.scratch_directory(self._directory) as scratch:
             path = scratch / "range"

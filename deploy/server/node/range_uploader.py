@@ -19,7 +19,6 @@ from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
-from weakref import WeakKeyDictionary
 
 from deploy.server.backup.archive import open_archive
 from deploy.server.backup.create import decode_mark, read_through
@@ -31,10 +30,9 @@ from deploy.server.backup.threads import PacedThread
 from deploy.server.backup.upload_requests import UPLOAD, Refused, Uploaded, UploadRequest
 from deploy.server.config import Config
 from journal.channel import Channel, Endpoint, Reply
-from journal.errors import BorealError, CorruptData
+from journal.errors import BorealError, CorruptData, NodeFatal
 from storage.base_snapshot import link_files
-from storage.encoding.bounds import Bounds
-from storage.encoding.versions import DamagedView
+from storage.encoding.bounds import Bounds, range_name
 from storage.ranges.storage_node import StorageNode
 from storage.ranges.transfer import RangeUnavailable
 from storage.view import StorageView
@@ -48,6 +46,7 @@ WAIT_SECONDS_MAX = 10.0
 LISTING_SECONDS_MAX = 3600.0
 """A listing shows no progress, and takes minutes for millions of files."""
 POLL_SECONDS = 0.05
+WATCH_SECONDS = 1.0
 Result = TypeVar("Result")
 
 
@@ -67,7 +66,7 @@ class RangeUploader:
         self._may_upload = may_upload
         self._tasks: set[asyncio.Task[None]] = set()
         self._threads: list[PacedThread] = []
-        self._uploaders: WeakKeyDictionary[Channel, tuple[tuple[str, ...], FileUploader]] = WeakKeyDictionary()
+        self._uploaders: dict[Channel, tuple[tuple[str, ...], FileUploader]] = {}
         endpoint.serve(UPLOAD, self._on_request)
 
     async def close(self) -> None:
@@ -99,6 +98,7 @@ class RangeUploader:
     async def _answer(self, channel: Channel, request: UploadRequest, reply: Reply) -> None:
         try:
             reply(await self._upload(channel, request))
+            logger.info("uploaded the range %s for %s", range_name(request.key), channel.name)
         except RangeUnavailable as error:
             reply(Refused(str(error), cannot_upload=False))
         except Exception as error:  # the writer reports it
@@ -111,24 +111,19 @@ class RangeUploader:
         target = await self._in_thread(partial(self._open_archive, request), STALL_SECONDS)
         if not await _wait_until(self._may_upload):
             raise BackupError("its host has not confirmed that the cluster's rows may be stored in its backup_target")
-
-        # Listing the archive's files takes long, so it is done once for each base snapshot.
-        recipients, files = self._uploaders.get(channel, ((), None))
-        if files is None or recipients != target.recipients:
-            files = await self._in_thread(partial(FileUploader, target), LISTING_SECONDS_MAX)
-            self._uploaders[channel] = target.recipients, files
+        files = await self._files_for(channel, target)
 
         view, path = await self._find_replica(request), self._storage.unused_path()
         try:
             async with asyncio.timeout(STALL_SECONDS):
                 await link_files(view, path)
             return await self._in_thread(partial(_put_checkpoint, files, path, view.bounds, request), STALL_SECONDS)
-        except CorruptData as error:
-            if isinstance(error, DamagedView) and error.is_proven:  # the replica has the same files
+        except NodeFatal as error:
+            # RocksDB has found a wrong checksum, and the replica has the same files.
+            if isinstance(error, CorruptData) and "Corruption" in str(error):
                 self._storage.report_damage(view, error)
-            raise RangeUnavailable(f"its replica cannot be read: {error}") from error
-        except BorealError as error:
-            if view.is_closed and not path.exists():
+                raise RangeUnavailable(f"its replica is damaged: {error}") from error
+            if view.is_closed:
                 raise RangeUnavailable("its replica has just been replaced") from error
             raise
         finally:
@@ -146,6 +141,19 @@ class RangeUploader:
             raise BackupError(f"its archive_encrypt_to, the backup and {target} do not have the same keys")
         target.recipients = mark.recipients
         return target
+
+    async def _files_for(self, channel: Channel, target: EncryptingTarget) -> FileUploader:
+        """Return an uploader that knows the archive's files. They are listed once for each writer, which takes long."""
+        recipients, files = self._uploaders.get(channel, ((), None))
+        if files is None or recipients != target.recipients:
+            files = await self._in_thread(partial(FileUploader, target), LISTING_SECONDS_MAX)
+            if channel not in self._uploaders:
+                channel.on_closed.append(self._forget)
+            self._uploaders[channel] = target.recipients, files
+        return files
+
+    def _forget(self, channel: Channel) -> None:
+        del self._uploaders[channel]
 
     async def _find_replica(self, request: UploadRequest) -> StorageView:
         def is_ready() -> bool:
@@ -173,11 +181,9 @@ class RangeUploader:
         thread.start()
         finished = asyncio.wrap_future(outcome)
         try:
-            while not finished.done():
-                quiet_seconds = time.monotonic() - thread.stepped_at
-                if quiet_seconds >= stall_seconds:
+            while (await asyncio.wait([finished], timeout=WATCH_SECONDS))[1]:
+                if time.monotonic() - thread.stepped_at >= stall_seconds:
                     raise BackupError(f"its upload has made no progress for {stall_seconds:g} s")
-                await asyncio.wait([finished], timeout=stall_seconds - quiet_seconds)
             return finished.result()
         finally:
             finished.cancel()
