@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -23,9 +24,11 @@ import pytest
 from deploy.control.fleet.state import Placement
 from frontend.services.node_leases import EXPIRY_SECONDS
 from tests.cluster.test_faults import small_disk
+from tests.deploy.control.fleet import fleets
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet, boreal
 from tests.deploy.control.fleet.test_restoration import destroy
 from tests.deploy.control.fleet.test_restoration import public_path as public_path
+from tests.deploy.control.service.aws import Service
 from tests.deploy.control.service.kinesis import ROLES, TARGETS, Target, ids, running_aws
 from tests.deploy.control.service.test_accounts import command
 from tests.deploy.server.keys.places import key_file, mounted_disk
@@ -341,3 +344,18 @@ def test_a_tenant_grows_and_keeps_its_features(public_path: Path, regions: list[
             restart_a_voter(site, peer)
         site.await_copy(branch := site.fleet.branch(site.cluster))
         site.check("in a branch", branch)
+
+
+def test_the_storage_nodes_of_a_tenant_upload_its_ranges(
+    public_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fleets, "Service", partial(Service, log_level="info"))
+    with tenant_site(public_path, [EAST] * 3) as (site, peer):
+        grow_within_a_share(site, peer)
+        site.await_copy(branch := site.fleet.branch(site.cluster))  # which needs a base snapshot by range
+        site.check("in a branch", branch)
+        files = list((site.fleet.root / "archive/fleet").glob("*/files/*"))
+        assert {file.suffix for file in files} == {".age"}
+    log = capfd.readouterr().err
+    assert "uploaded the range" in log
+    assert "through this member" not in log
