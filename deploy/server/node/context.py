@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
+from deploy.server.data.scrub import Scrubber
 from deploy.server.node.local_gateway_messages import Setup
 from deploy.server.node.memory import MemoryGuard
 from journal.channel import Endpoint
@@ -45,6 +46,7 @@ class NodeContext:
         needs_leader: Set by `Node.hasten_election`, possibly before the replica exists.
         archiver: None unless the node is a member with an archive, and no witness.
         uploads_until: For a node of `boreal serve`, the monotonic time until which it may write to its archive.
+        scrubber: Each part adds the passes over its files when it starts.
     """
 
     def __init__(
@@ -68,6 +70,7 @@ class NodeContext:
         self.needs_leader = asyncio.Event()
         self.archiver: Archiver | None = None
         self.uploads_until = 0.0
+        self.scrubber = Scrubber(self.directory)
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
 
