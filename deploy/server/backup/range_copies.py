@@ -1,5 +1,6 @@
 """Copies ranges from the storage nodes, for a process that runs on a member's host.
 
+A verification compares the copies. A base snapshot needs them only for ranges that no storage node can upload.
 The member says where the replicas are, and which files hold its certificate. The process then opens channels of its own
 under the member's name, so the copies do not pass through the member's event loop.
 """
@@ -40,7 +41,7 @@ COPY_SECONDS_MAX = 120.0
 """How long to go on trying the replicas of a range after the first round has failed."""
 RETRY_SECONDS = 0.5
 STALL_SECONDS = 120.0
-"""A copy or an upload of a range is given up when it has made no progress for this long."""
+"""A copy of a range is given up when it has made no progress for this long."""
 
 
 @contextmanager

@@ -43,8 +43,8 @@ UPLOADS_MAX = 3
 """The limit on requests, and on threads. A writer sends one request at a time, but a stalled thread cannot be ended."""
 WAIT_SECONDS_MAX = 10.0
 """How long a request waits for the replica to catch up, and for the host's permission, as after a cluster has woken."""
-LISTING_SECONDS_MAX = 3600.0
-"""A listing shows no progress, and takes minutes for millions of files."""
+TRANSFER_SECONDS_MAX = 1200.0
+"""The limit for one listing or one object, which show no progress. A bucket's client notices a stall much sooner."""
 POLL_SECONDS = 0.05
 WATCH_SECONDS = 1.0
 Result = TypeVar("Result")
@@ -117,7 +117,9 @@ class RangeUploader:
         try:
             async with asyncio.timeout(STALL_SECONDS):
                 await link_files(view, path)
-            return await self._in_thread(partial(_put_checkpoint, files, path, view.bounds, request), STALL_SECONDS)
+            return await self._in_thread(
+                partial(_put_checkpoint, files, path, view.bounds, request), TRANSFER_SECONDS_MAX
+            )
         except NodeFatal as error:
             # RocksDB has found a wrong checksum, and the replica has the same files.
             if isinstance(error, CorruptData) and "Corruption" in str(error):
@@ -139,14 +141,14 @@ class RangeUploader:
             raise BackupError(f"{target} is the archive of {mark.database!r}, not of {cluster!r}")
         if request.recipients != mark.recipients or target.recipients not in ((), mark.recipients):
             raise BackupError(f"its archive_encrypt_to, the backup and {target} do not have the same keys")
-        target.recipients = mark.recipients
+        target.recipients, target.folder = mark.recipients, Path(self._config.node.data_directory)
         return target
 
     async def _files_for(self, channel: Channel, target: EncryptingTarget) -> FileUploader:
         """Return an uploader that knows the archive's files. They are listed once for each writer, which takes long."""
         recipients, files = self._uploaders.get(channel, ((), None))
         if files is None or recipients != target.recipients:
-            files = await self._in_thread(partial(FileUploader, target), LISTING_SECONDS_MAX)
+            files = await self._in_thread(partial(FileUploader, target), TRANSFER_SECONDS_MAX)
             if channel not in self._uploaders:
                 channel.on_closed.append(self._forget)
             self._uploaders[channel] = target.recipients, files

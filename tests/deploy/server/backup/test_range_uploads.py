@@ -272,7 +272,7 @@ def stall(site: Site, patch: pytest.MonkeyPatch) -> Callable[[], None]:
     """Return a step that never ends, and that looks as if it had begun long ago. No other upload can time out."""
 
     def step() -> None:
-        cast(Any, threading.current_thread()).stepped_at -= range_uploader.STALL_SECONDS
+        cast(Any, threading.current_thread()).stepped_at -= range_uploader.TRANSFER_SECONDS_MAX
         site.released.wait()
 
     patch.setattr(range_uploader, "WATCH_SECONDS", 0.01)
