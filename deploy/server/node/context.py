@@ -45,8 +45,8 @@ class NodeContext:
         stopped_at, applied_by: See `ReplicaSettings`.
         needs_leader: Set by `Node.hasten_election`, possibly before the replica exists.
         archiver: None unless the node is a member with an archive, and no witness.
-        uploads_until: For a node of `boreal serve`, the monotonic time until which it may write to its archive.
         scrubber: Each part adds the passes over its files when it starts.
+        uploads_until: For a node of `boreal serve`, the monotonic time until which it may write to its archive.
     """
 
     def __init__(
@@ -69,8 +69,8 @@ class NodeContext:
         self.applied_by: AppliedBy = ()
         self.needs_leader = asyncio.Event()
         self.archiver: Archiver | None = None
-        self.uploads_until = 0.0
         self.scrubber = Scrubber(self.directory)
+        self.uploads_until = 0.0
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
 

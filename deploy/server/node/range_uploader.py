@@ -141,7 +141,7 @@ class RangeUploader:
             raise BackupError(f"{target} is the archive of {mark.database!r}, not of {cluster!r}")
         if request.recipients != mark.recipients or target.recipients not in ((), mark.recipients):
             raise BackupError(f"its archive_encrypt_to, the backup and {target} do not have the same keys")
-        target.recipients, target.folder = mark.recipients, Path(self._config.node.data_directory)
+        target.recipients = mark.recipients
         return target
 
     async def _files_for(self, channel: Channel, target: EncryptingTarget) -> FileUploader:
