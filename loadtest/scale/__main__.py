@@ -7,7 +7,7 @@
     python -m loadtest.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
     python -m loadtest.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
     python -m loadtest.scale pushdown     the bytes and round trips of scans and a join at a gateway (1 min)
-    python -m loadtest.scale snapshot     each process's share of a base snapshot with four storage nodes (4 min)
+    python -m loadtest.scale snapshot     each process's share of a base snapshot with four storage nodes (5 min)
 
 Each command prints its results, and exits with status 1 if a request has failed or a result is wrong.
 """

@@ -35,7 +35,7 @@ from deploy.server.backup.planning import RestorePoint
 from deploy.server.backup.prune import read_backup, verify
 from deploy.server.backup.replay import download_tables
 from deploy.server.backup.restore import restore
-from deploy.server.backup.target import BackupError, DirectoryTarget
+from deploy.server.backup.target import BackupError, BucketTarget, DirectoryTarget
 from deploy.server.backup.upload_requests import Refused, UploadChannels, UploadRequest
 from deploy.server.config import Config
 from deploy.server.node import range_uploader
@@ -48,6 +48,7 @@ from storage.comparison import differing_versions
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.ranges.storage_node import StorageNode
 from storage.view import StorageView
+from tests.bucket import bucket
 from tests.deploy.control.fleet.fleets import until
 from tests.deploy.server.backup.test_backup import opened, silent
 from tests.deploy.server.backup.test_by_range import Cluster, History, replay
@@ -455,3 +456,29 @@ def test_a_members_archive_is_uploaded_by_its_storage_nodes_and_restored(tmp_pat
         restore(target, loaded, RestorePoint(), is_recent=True, progress=silent, storage_nodes=("s1", "s2"))
     with copy:
         assert totals(copy.gateways[0]) == expected
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("others", [0, 1])
+def test_a_storage_node_without_credentials_for_the_bucket(
+    site: Site, monkeypatch: pytest.MonkeyPatch, others: int
+) -> None:
+    def open_archive(settings: Config, *, decrypts: bool) -> EncryptingTarget:
+        with lock, monkeypatch.context() as patch:  # the nodes share this process's environment
+            if settings.node.node_name == "denied":
+                patch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+            return EncryptingTarget(BucketTarget(settings.archive.archive))
+
+    address, lock = "s3://backups/shop", threading.Lock()
+    with bucket() as environment:
+        for name, value in environment.items():
+            monkeypatch.setenv(name, value)
+        monkeypatch.setattr(range_uploader, "open_archive", open_archive)
+        store = BucketTarget(address)
+        for item in DirectoryTarget(site.archive).items(""):
+            store.put(item.name, site.archive / item.name)
+        for name in ("denied", "allowed")[: 1 + others]:
+            site.add(archive=address, node_name=name)
+        writer = BackupWriter(target := EncryptingTarget(store), site.history.data)
+        site.check(writer.take_base(), target)
+    assert site.copied_count == (0 if others else 4)
