@@ -1,8 +1,8 @@
 """Has the storage nodes upload the ranges of a base snapshot, each node one at a time.
 
     pending ──UPLOAD──▶ running ──the node's list of files──▶ unconfirmed ──the writer finds them──▶ manifest
-       │  ▲                │                                      │
-       │  └── refused, silent, or overtaken by another replica ◀──┴── files are missing
+       │  ▲                │ refused, or silent                   │ files are missing
+       │  └────────────────┴──────────────────────────────────────┘
        └──no replica can upload──▶ the writer copies the range and uploads it (`deploy.server.backup.range_copies`)
 
 A range's *owner* is the replica that has failed least. A hash decides among equals, so the work is spread, and the next
