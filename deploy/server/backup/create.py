@@ -65,7 +65,7 @@ from deploy.server.backup.listing import (
 from deploy.server.backup.manifests import FileUploader, list_manifests, put_manifest, remove_incomplete
 from deploy.server.backup.parts import Part, in_key_order, list_of
 from deploy.server.backup.planning import RestorePoint, plan
-from deploy.server.backup.range_copies import locate
+from deploy.server.backup.range_copies import locate, read_every_key
 from deploy.server.backup.range_uploads import RangeUploads
 from deploy.server.backup.segments import BYTES_MAX, next_segment, put_segment, segment_bytes
 from deploy.server.backup.target import (
@@ -78,7 +78,6 @@ from deploy.server.backup.target import (
     Removed,
     Unreadable,
 )
-from deploy.server.backup.threads import paced
 from deploy.server.keys.directory import kms_key_of
 from frontend.services.node_leases import is_lease_key
 from journal.errors import BorealError, CorruptData
@@ -86,7 +85,6 @@ from journal.event import decode_event
 from journal.log.event_records import bodies_of
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
-from storage.comparison import contents
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import FIRST_KEY
 from storage.view import Frontier, StorageView
@@ -747,8 +745,7 @@ class BackupWriter:
 def read_through(path: Path, bounds: Bounds) -> Frontier:
     """Read a closed storage view of these keys once, so that corruption is not backed up. Return its frontier."""
     with closing(StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)) as view:
-        for _ in paced(contents(view)):
-            pass
+        read_every_key(view)
         return view.frontier
 
 
