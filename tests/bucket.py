@@ -24,8 +24,11 @@ SECRET = "the secret of the operator"
 
 
 @contextmanager
-def bucket(address: str = "127.0.0.1") -> Iterator[dict[str, str]]:
-    """Run the server on the local `address`, and yield the environment variables for access to s3://backups."""
+def bucket(address: str = "127.0.0.1", volume_megabytes: int = 128) -> Iterator[dict[str, str]]:
+    """Run the server on the local `address`, and yield the environment variables for access to s3://backups.
+
+    The bucket has room for seven volumes.
+    """
     ports = {name: free_port() for name in ("master", "volume", "filer", "s3")}
     ports |= {f"{name}.grpc": free_port() for name in ("master", "volume", "filer", "s3")}
     with tempfile.TemporaryDirectory(prefix="boreal-bucket-") as directory:
@@ -46,7 +49,7 @@ def bucket(address: str = "127.0.0.1") -> Iterator[dict[str, str]]:
                     f"-s3.config={directory}/s3.json",
                     "-s3.port.iceberg=0",
                     "-s3.port.lance=0",
-                    "-master.volumeSizeLimitMB=128",
+                    f"-master.volumeSizeLimitMB={volume_megabytes}",
                 ]
                 + [
                     f"-{name.replace('.grpc', '')}.port{'.grpc' if '.grpc' in name else ''}={port}"

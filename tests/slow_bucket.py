@@ -80,7 +80,9 @@ class _Request(BaseHTTPRequestHandler):
         if len(body) < length:
             return
         if "list-type" in query:
-            found = sorted(each for each in bucket.objects.copy().items() if each[0].startswith(*query.get("prefix", [""])))
+            found = sorted(
+                each for each in bucket.objects.copy().items() if each[0].startswith(*query.get("prefix", [""]))
+            )
             entry = f"<Contents><Key>{{}}</Key><Size>{{}}</Size><LastModified>{_MODIFIED}</LastModified></Contents>"
             entries = "".join(entry.format(name, len(content)) for name, content in found)
             self._reply(200, f"<ListBucketResult>{entries}</ListBucketResult>")
@@ -117,9 +119,11 @@ class _Request(BaseHTTPRequestHandler):
             return
         for key in keys:
             self.server.objects.pop(key, None)
-        self._reply(200, f"<DeleteResult>{''.join(f'<Deleted><Key>{key}</Key></Deleted>' for key in keys)}</DeleteResult>")
+        self._reply(
+            200, f"<DeleteResult>{''.join(f'<Deleted><Key>{key}</Key></Deleted>' for key in keys)}</DeleteResult>"
+        )
 
-    do_GET = do_PUT = do_POST = do_DELETE = _answer  # noqa: N815 - the names that http.server calls
+    do_GET = do_PUT = do_POST = do_DELETE = _answer
 
 
 class SlowLink(socketserver.ThreadingTCPServer):

@@ -372,8 +372,8 @@ class Backups:
         try:
             await self._scope.require_target(self._scope.group(key))
             has_changed = await self._in_folder(folder, lambda target: prepare_rewrite(target, last.objects))
-            if last.objects.has_events and not (is_forced or has_changed):  # otherwise `take` scrubs
-                has_changed = await self._scrub(record)
+            if last.objects.has_events and not is_forced:  # a forced backup must not wait
+                has_changed |= await self._scrub(record)
             outcome = last
             if is_forced or has_changed or position is None or content != last.content:
                 objects = await self._take(record, folder, expires=position != 0)

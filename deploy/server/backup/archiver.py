@@ -168,12 +168,16 @@ class Archiver:
     Args:
         position, is_uploader: Return the member's journal position, and whether it is to write. A thread calls them.
         is_hosted: The member is one of a fleet, whose hosts may have different targets.
+
+    Attributes:
+        request_scrub: Called on the event loop when damage is found by chance, which the scrub then reports.
     """
 
     def __init__(
         self, config: Config, position: Callable[[], int], is_uploader: Callable[[], bool], *, is_hosted: bool = False
     ) -> None:
         self.state = ArchiveState(current_at=time.time())
+        self.request_scrub: Callable[[], None] = lambda: None
         self._config = config
         self._directory = Path(config.node.data_directory)
         self._may_be_private = is_hosted or "://" not in config.archive.archive
@@ -232,7 +236,11 @@ class Archiver:
         """Read back the archive's copy of these events, and return whether the member may remove its own."""
         if first > last or self.held_after is None:
             return True
-        return await asyncio.wrap_future(self._read_back(partial(self._has_events, first, last))) > -math.inf
+        known = len(self._target.damaged) if self._target else 0
+        sound_at = await asyncio.wrap_future(self._read_back(partial(self._has_events, first, last)))
+        if self._target and len(self._target.damaged) > known:
+            self.request_scrub()
+        return sound_at > -math.inf
 
     async def confirm_tables(self) -> bool:
         """Check whether all that rebuilds the tables has just been read back, so that the base snapshot may go."""
@@ -276,7 +284,9 @@ class Archiver:
             else:
                 self._lost_at = math.inf
             segments = set(listing.segments) - set(superfluous(listing.segments))
-            if _are_intact(target, [each for each in segments if each.first <= last and first <= each.last]):
+            # Without a base snapshot, every restore needs the older events too. There are few, or one would be due.
+            oldest = first if self.state.bases else 0
+            if _are_intact(target, [each for each in segments if each.first <= last and oldest <= each.last]):
                 return max([each.last for each in segments], default=0) >= last
         return False
 

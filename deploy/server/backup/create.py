@@ -780,7 +780,7 @@ def read_mark(target: EncryptingTarget) -> Mark | None:
     """
     try:
         return decode_mark(target)
-    except BackupError:
+    except Unreadable:
         items = [item for item in target.items("") if not item.name.startswith(f"{KEYS}/age1")]  # keys come first
     if not items:
         return None

@@ -325,7 +325,13 @@ class EncryptingTarget:
             BackupError: The object cannot be read, or it is encrypted and no secret key was given.
         """
         self._require_key(name)
-        self._target.get(name, file)
+        try:
+            self._target.get(name, file)
+        except Missing:
+            raise
+        except Unreadable:
+            self.items(KEYS)  # the object is at fault only if it fails again after the target has answered
+            self._target.get(name, file)
 
     def _require_key(self, name: str) -> None:
         if name.endswith(SUFFIX) and not self._identities:

@@ -24,14 +24,14 @@ from journal.errors import CorruptData
 logger = logging.getLogger(__name__)
 
 CHUNK_BYTES = 1 << 20
-_CHUNK_MARK = ".chunk-"
+_CHUNK_MARK = "chunk:"
 
 
 class BaseFile(msgspec.Struct, omit_defaults=True):
     """A file of a storage view, and the object that stores it. In format 1, that is next to the manifest instead.
 
-    A large file has an entry for each of its chunks, in order, named FILE.chunk-NUMBER. Release 0.2.0 therefore keeps
-    their objects, and refuses to restore the storage view because the file is missing.
+    A large file has an entry for each of its chunks, in order, whose `sha256` has a prefix. Release 0.2.0 therefore
+    keeps their objects, but refuses to restore them. RocksDB might not notice at once that a file is incomplete.
     """
 
     name: str
@@ -40,9 +40,9 @@ class BaseFile(msgspec.Struct, omit_defaults=True):
     object_name: str = ""
 
     @property
-    def file_name(self) -> str:
-        """Return the name of the file that this is, or is a chunk of."""
-        return self.name.partition(_CHUNK_MARK)[0]
+    def digest(self) -> str:
+        """Return the SHA-256 of the file or chunk, in hexadecimal."""
+        return self.sha256.removeprefix(_CHUNK_MARK)
 
 
 class Manifest(msgspec.Struct):
@@ -87,9 +87,10 @@ class FileUploader:
         if size <= OBJECT_BYTES_MAX:
             yield BaseFile(file.name, size, *self._put(file, 0, size, now_ns))
             return
-        for number, start in enumerate(range(0, size, CHUNK_OBJECT_BYTES), 1):
+        for start in range(0, size, CHUNK_OBJECT_BYTES):
             end = min(size, start + CHUNK_OBJECT_BYTES)
-            yield BaseFile(f"{file.name}{_CHUNK_MARK}{number:05d}", end - start, *self._put(file, start, end, now_ns))
+            digest, name = self._put(file, start, end, now_ns)
+            yield BaseFile(file.name, end - start, _CHUNK_MARK + digest, name)
 
     def _put(self, file: Path, start: int, end: int, now_ns: int) -> tuple[str, str]:
         """Store these bytes of a file unless the target has them. Return their SHA-256 and the object's name."""

@@ -143,13 +143,13 @@ def read_base(
     with closing(prefetch_objects(target, names, into)) as copies:
         for name, file in zip(names, files, strict=True):
             digest = hashlib.sha256()
-            path = Path(os.devnull) if into is None else into / file.file_name
+            path = Path(os.devnull) if into is None else into / file.name
             with blaming(name, base.manifest):
                 with target.content(name, next(copies)) as stream, path.open("ab") as written:
                     while chunk := stream.read(CHUNK_BYTES):
                         digest.update(chunk)
                         written.write(chunk)
-                if digest.hexdigest() != file.sha256:
+                if digest.hexdigest() != file.digest:
                     raise CorruptData(f"{target}/{name} is damaged: checksum mismatch")
             done += file.byte_count
             progress("tables", done, total)

@@ -58,7 +58,7 @@ def read_all(target: EncryptingTarget, *, may_write: bool = True) -> Generator[N
         for name in sorted(waiting):
             try:
                 if not (yield from target.check(name)):
-                    logger.error("%s/%s is damaged or unreadable", target, name)
+                    logger.warning("%s/%s is damaged or unreadable", target, name)
                     damaged.add(name)
             except Missing:  # it was merged or has expired, or else the listing that follows shows the loss
                 continue

@@ -344,7 +344,8 @@ class BucketTarget:
             except (self._obstore.exceptions.BaseError, OSError) as error:
                 seconds = time.monotonic() - began
                 has_timed_out = seconds >= seconds_max
-                if has_timed_out and attempt > 1:  # the first time, a stall is more likely than a slower link
+                # A stall is more likely than a slower link the first time, and for an object that any link can carry.
+                if has_timed_out and attempt > 1 and byte_count > STALL_SECONDS * BYTES_PER_SECOND_MIN:
                     self._bytes_per_second = max(BYTES_PER_SECOND_MIN, sent_at_once / seconds / 4)
                 if not has_timed_out or attempt == ATTEMPTS_MAX:
                     raise BackupError(f"cannot write {self._address}/{name}: {_first_line(error)}") from error

@@ -41,7 +41,10 @@ REQUESTED_CPU_SHARE = 0.5
 """The share of a core for a pass that an operator is waiting for."""
 PERIOD_SECONDS = 86_400.0
 RETRY_SECONDS = 600.0
-"""The time after which a place is read again if damage has remained, or if its pass has failed."""
+"""The time after which a place is read again if damage has remained, or if its pass has failed.
+
+It doubles each time, because a loss in the archive remains for weeks, and each pass downloads everything.
+"""
 START_SECONDS = 10.0
 """The time after a start in which the node warms its caches, and only a request begins a pass."""
 CHECK_SECONDS = 60.0
@@ -102,6 +105,7 @@ class Scrubber:
         self._passes: dict[Place, list[Callable[[], Pass]]] = {}
         self._places: dict[Place, PlaceStatus] = {}
         self._tried_at: dict[Place, float] = {}  # on the monotonic clock, in this process
+        self._retry_seconds: dict[Place, float] = {}
         self._requested: set[Place] = set()
         self._reading: Place | None = None
         self._share = CPU_SHARE
@@ -174,7 +178,7 @@ class Scrubber:
         known = self._places[place]
         is_troubled = bool(known.damage or known.error)
         if place in self._tried_at:
-            return time.monotonic() - self._tried_at[place] >= (RETRY_SECONDS if is_troubled else PERIOD_SECONDS)
+            return time.monotonic() - self._tried_at[place] >= self._retry_seconds.get(place, PERIOD_SECONDS)
         # A time in the future comes from a wrong clock, and says nothing about the last pass.
         return is_troubled or not 0 <= time.time() - known.read_at < PERIOD_SECONDS
 
@@ -198,6 +202,9 @@ class Scrubber:
             await asyncio.to_thread(save_places, self._directory, (self._places | {place: status}).values())
         except OSError as error:  # the disk may be full, and the only harm is an early pass after a restart
             logger.warning("could not record the scrub of the %s: %s", place, error)
+        earlier_seconds = self._retry_seconds.pop(place, RETRY_SECONDS / 2)
+        if status.damage or status.error:
+            self._retry_seconds[place] = min(2 * earlier_seconds, PERIOD_SECONDS)
         self._places[place], self._tried_at[place], self._reading = status, time.monotonic(), None
 
     def _read(self, place: Place) -> PlaceStatus:

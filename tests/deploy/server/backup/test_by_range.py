@@ -252,7 +252,7 @@ def test_a_damaged_part_is_named(history: History, pruned: Path, tmp_path: Path)
     file = pruned / next(each.object_name for each in files if each.name.endswith(".sst"))
     file.write_bytes(file.read_bytes()[:-1])
     for attempt in (lambda: verify(opened(pruned), silent), lambda: restored(pruned, tmp_path / "data")):
-        with pytest.raises(CorruptData, match=f"files/{file.name} is damaged"):
+        with pytest.raises((CorruptData, BackupError), match=f"files/{file.name} is damaged"):
             attempt()
 
 

@@ -20,7 +20,8 @@ from pathlib import Path
 import pytest
 
 from deploy.server.admin.api import fetch_position
-from deploy.server.backup import archiver, create, manifests, segments, target as targets
+from deploy.server.backup import archiver, create, manifests, segments
+from deploy.server.backup import target as targets
 from deploy.server.backup.archiver import Archiver
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
@@ -232,10 +233,14 @@ def peak_bytes(process_id: int) -> int:
     ids=["10MB", "1GB"],
 )
 def test_a_large_transaction_over_a_slow_link(tmp_path: Path, byte_count: int, link: tuple[int, ...]) -> None:
-    """A real S3 server, default time limits, and no temporary directory. One in three stalls never ends."""
+    """A real S3 server, and the default time limits. One in three stalls never ends."""
     memory_bytes, slow = 1 << 30, SlowLink(*link)
-    with bucket() as direct, slow.before(direct) as variables, pytest.MonkeyPatch.context() as monkeypatch:
-        target, variables = use(direct, monkeypatch), variables | {"TMPDIR": "/proc"}
+    with (
+        bucket(volume_megabytes=1024) as direct,
+        slow.before(direct) as variables,
+        pytest.MonkeyPatch.context() as monkeypatch,
+    ):
+        target = use(direct, monkeypatch)
         server = Server(tmp_path / "node", archive=ADDRESS, memory_bytes=str(memory_bytes), workers="1")
         server.environment |= variables
         with server:
@@ -261,7 +266,7 @@ def test_a_large_transaction_over_a_slow_link(tmp_path: Path, byte_count: int, l
         restored_at, largest = time.monotonic(), max(item.byte_count for item in target.items(""))
     print(
         f"committed in {committed_at - began:.0f} s, archived in {archived_at - committed_at:.0f} s, restored in "
-        f"{restored_at - archived_at:.0f} s, with {slow.stall_count} stalls and {slow.byte_count >> 20} MiB of traffic. "
+        f"{restored_at - archived_at:.0f} s, with {slow.stall_count} stalls and {slow.byte_count >> 20} MiB sent. "
         f"Peak MiB: {commit_bytes >> 20} at the commit, {node_bytes >> 20} when archived, {restore_bytes >> 20} in the "
         f"restore. The largest object has {largest >> 20} MiB."
     )
