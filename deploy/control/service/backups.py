@@ -41,7 +41,7 @@ from deploy.control.service.tables import Changes, Tables
 from deploy.control.service.wake_file import ARCHIVE_LAG_NAME, read_erasure, read_position
 from deploy.server.admin.api import await_commits, commit_nothing
 from deploy.server.backup import scrub
-from deploy.server.backup.checks import read_check
+from deploy.server.backup.checks import Check, read_check
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import reaches_by_range, read_listing
 from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read_contents
@@ -155,12 +155,14 @@ class Backups:
 
     Attributes:
         latest: The backup of each cluster that this host is in charge of, by the ID of its first peer.
+        checks: The results of their latest scrubs, by the same keys.
     """
 
     def __init__(
         self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor, scope: BackupScope
     ) -> None:
         self.latest: dict[str, Backup] = {}
+        self.checks: dict[str, Check] = {}
         self._settings = settings
         self._store = store
         self._supervisor = supervisor
@@ -168,7 +170,6 @@ class Backups:
         self._threads = ThreadPoolExecutor(2 * JOBS_MAX + 1)  # a silent bucket must not block the threads that save
         self._errors: dict[str, str] = {}
         self._warnings: dict[tuple[str, str], str] = {}  # by cluster and command
-        self._damaged: dict[str, frozenset[str]] = {}
         self._jobs: dict[str, _Job] = {}
         self._watched: dict[str, Cluster] = {}  # the members in charge that have run since their last check
         self._storage_nodes: list[Cluster] = []
@@ -204,7 +205,7 @@ class Backups:
                 self._storage_nodes = [each for each in self._store.all() if each.is_storage_node]
                 wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
                 records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}
-                for known in (self.latest, self._errors, self._watched, self._damaged, erasures, checked_at):
+                for known in (self.latest, self._errors, self._watched, self.checks, erasures, checked_at):
                     for key in known.keys() - records.keys():
                         del known[key]
                 self._warnings = {each: message for each, message in self._warnings.items() if each[0] in records}
@@ -341,13 +342,13 @@ class Backups:
         if scrub.is_due(check.read_at or record.created_at):
             await self._attempt(record, "scrub", self._address(folder))
             check = await self._in_folder(folder, read_check)
-        known, self._damaged[key] = self._damaged.get(key, frozenset()), check.damaged
-        return not check.damaged <= known
+        known, self.checks[key] = self.checks.get(key, Check()), check
+        return not check.damaged <= known.damaged
 
     async def _note_losses(self, record: Cluster) -> None:
         """Warn of the damage that a backup has not repaired."""
         key = record.journal_key
-        if self._damaged.get(key) or (key, "scrub") in self._warnings:
+        if self.checks.get(key, Check()).damaged or (key, "scrub") in self._warnings:
             if losses := await self._in_folder(record.backup_folder, scrub.conclude):
                 self._warnings[key, "scrub"] = "; ".join(losses)
             else:

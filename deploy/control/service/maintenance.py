@@ -94,6 +94,9 @@ class Maintenance:
         note, verified_at = read_scrub(directory), int(read_outcome(directory, _KIND).began_at)
         verified = {place for place, at in note.read_at.items() if place != "archive" and verified_at > at}
         read_at = {place: verified_at if place in verified else at for place, at in note.read_at.items()}
+        cluster, checks = self._store.get(identifier), self._backups.checks if self._backups else {}
+        if cluster is not None and cluster.journal_key in checks and checks[cluster.journal_key].read_at:
+            read_at["archive"] = max(read_at.get("archive", 0), int(checks[cluster.journal_key].read_at))
         return ScrubNote(read_at, tuple(place for place in note.troubled if place not in verified))
 
     async def run(self, scope: BackupScope) -> None:
@@ -176,7 +179,8 @@ class Maintenance:
 
     def _needs_scrub(self, cluster: Cluster) -> bool:
         """Check whether a node has a place that only its own scrub can read, and has never run long enough for that."""
-        oldest = min(self._scrub_note(cluster.identifier).read_at.values(), default=time.time())
+        read_at = self._scrub_note(cluster.identifier).read_at
+        oldest = min([at for place, at in read_at.items() if place != "archive"], default=time.time())  # see `backups`
         since = max(oldest, cluster.created_at or self._started_at)
         is_overdue = time.time() - since > 2 * max(self._settings.verify_seconds, PERIOD_SECONDS)
         return is_overdue and not (

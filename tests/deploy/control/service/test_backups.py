@@ -21,14 +21,17 @@ from deploy.control.service.background_commands import read_outcome
 from deploy.control.service.recovery_points import RecoveryPoint
 from deploy.control.service.wake_file import read_position
 from deploy.server.admin.api import fetch_position
+from deploy.server.backup.checks import Check, read_check, write_check
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import MARK, read_listing
 from deploy.server.backup.missing_objects import prepare_rewrite, read_contents
-from deploy.server.backup.target import DirectoryTarget
+from deploy.server.backup.scrub import describe_losses, read_sound
+from deploy.server.backup.target import DirectoryTarget, open_target
 from frontend.wire.auth.access_keys import AccessKey
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet, boreal, until
 from tests.deploy.control.service.aws import Service, denying
 from tests.deploy.server.keys.places import key_file, mounted_disk
+from tests.slow_bucket import SmallBucket
 
 pytestmark = pytest.mark.timeout(1800)
 ROLE = "arn:aws:iam::000000000000:role/backup"
@@ -122,6 +125,31 @@ def test_a_lost_folder_is_written_again(tmp_path: Path) -> None:
         until(lambda: any(folder.glob("events/0*")))
         [point] = backup_client(service).list_recovery_points_by_resource(ResourceArn=cluster["arn"])["RecoveryPoints"]
         assert run(service, restore(service, point), "TABLE t") == [(1,)]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("isolate_accounts", ["false", "true"])
+def test_a_sleeping_cluster_repairs_its_backup_in_a_locked_bucket(
+    isolate_accounts: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The bucket forbids deleting and overwriting. A result of the scrub from 1970 makes the next one due."""
+    (bucket := SmallBucket()).is_locked = True
+    with tempfile.TemporaryDirectory() as name, bucket.serving() as variables:
+        (root := Path(name)).chmod(0o711)
+        settings = {"backup_seconds": 3, "idle_seconds": 0.3, "isolate_accounts": isolate_accounts}
+        for variable in variables.items():
+            monkeypatch.setenv(*variable)
+        with Service(root, backup_target="s3://backups/a", **settings) as service:
+            run(service, cluster := service.client().create_cluster(), "CREATE TABLE t AS SELECT 1")
+            directory = service.directory / "clusters" / cluster["identifier"]
+            until(lambda: read_outcome(directory, "backup").content.endswith(f" {read_position(directory) or -1}"))
+            target = EncryptingTarget(open_target(f"s3://backups/a/{cluster['identifier']}"))
+            damaged = min(each for each in bucket.objects if "/events/" in each)
+            bucket.objects[damaged] = bucket.objects[damaged][::-1]
+            write_check(target, Check(read_at=1.0))
+            until(lambda: read_check(target).damaged)
+            until(lambda: not describe_losses(target, *read_sound(target)))
+            assert run(service, restore(service, delete(service, cluster)), "TABLE t") == [(1,)]
 
 
 @pytest.mark.release
