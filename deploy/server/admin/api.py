@@ -29,6 +29,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from deploy.server import confinement
+from deploy.server.data.scrub import Place, PlaceStatus, Scrubber
 from journal import system
 from journal.configuration import Peer
 from journal.errors import BorealError
@@ -145,6 +146,12 @@ class RetentionOrder(msgspec.Struct, forbid_unknown_fields=True):
     age_us: Annotated[int, msgspec.Meta(ge=1)]
 
 
+class ScrubOrder(msgspec.Struct, forbid_unknown_fields=True):
+    """Request to begin reading these places, and for the `PlaceStatus` of all. Without places, only for the latter."""
+
+    places: tuple[Place, ...] = ()
+
+
 class Containment(msgspec.Struct):
     """Response that tells whether the cluster has committed a history. None if the member no longer retains its end."""
 
@@ -184,11 +191,16 @@ class Position(msgspec.Struct):
 
 
 class RangeLocation(msgspec.Struct):
-    """The keys from `low` up to `high`, and the storage nodes that serve them."""
+    """The keys from `low` up to `high`, and the storage nodes that serve them.
+
+    Attributes:
+        near_count: How many of the replicas, which come first, are in the member's region.
+    """
 
     low: bytes
     high: bytes
     replicas: list[Peer]
+    near_count: int = 0
 
 
 class RangeLocations(msgspec.Struct):
@@ -286,6 +298,7 @@ class Control:
     picture: Callable[[], Awaitable[msgspec.Struct]]
     ranges: Callable[[], RangeLocations] | None = None
     placer: Placer | None = None
+    scrubber: Scrubber | None = None
     erasure: Callable[[ErasureOrder], Awaitable[ErasureStatus]] | None = None
     token: str = field(default_factory=lambda: secrets.token_urlsafe(32), repr=False)
     is_closed: bool = False
@@ -409,6 +422,12 @@ def send_erasure_request(directory: Path, order: ErasureOrder) -> ErasureStatus:
     """Send the request to the member running in `directory`. Raise ControlError if it is rejected, or there is none."""
     with _post(directory, "erasure", order, SECONDS_MAX + 5) as response:
         return msgspec.json.decode(response.read(), type=ErasureStatus)
+
+
+def send_scrub_request(directory: Path, order: ScrubOrder) -> list[PlaceStatus]:
+    """Send the request to the node running in `directory`. Raise ControlError if there is none."""
+    with _post(directory, "scrub", order, SECONDS_MAX) as response:
+        return msgspec.json.decode(response.read(), type=list[PlaceStatus])
 
 
 def fetch_containment(directory: Path, end: ChainEnd) -> Containment:

@@ -1,5 +1,6 @@
 """Copies ranges from the storage nodes, for a process that runs on a member's host.
 
+A verification compares the copies. A base snapshot needs them only for ranges that no storage node can upload.
 The member says where the replicas are, and which files hold its certificate. The process then opens channels of its own
 under the member's name, so the copies do not pass through the member's event loop.
 """
@@ -12,7 +13,8 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from itertools import chain
 from pathlib import Path
 
 from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_locations
@@ -26,16 +28,20 @@ from journal.errors import BorealError
 from journal.runtime.host import real_environment
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
+from storage.encoding import keys
 from storage.encoding.bounds import Bounds
+from storage.encoding.versions import SENTINEL, stored_between
 from storage.ranges.range_map import range_name
 from storage.ranges.transfer import fetch_range
-from storage.view import StorageView
+from storage.view import Frontier, StorageView
 
 logger = logging.getLogger(__name__)
 
 COPY_SECONDS_MAX = 120.0
 """How long to go on trying the replicas of a range after the first round has failed."""
 RETRY_SECONDS = 0.5
+STALL_SECONDS = 120.0
+"""A copy of a range is given up when it has made no progress for this long."""
 
 
 @contextmanager
@@ -68,25 +74,50 @@ def copy_replica(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Pa
     try:
         if view.frontier.position < position_min:
             raise BackupError(f"it is at position {view.frontier.position}, before position {position_min}")
-        for _ in paced(contents(view)):
-            pass
+        read_every_key(view)
     except BaseException:
         view.close()
         raise
     return view
 
 
-async def _fetch(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Path) -> None:
+def read_every_key(view: StorageView) -> None:
+    """Read a view's rows and its own records, such as the queue of garbage. Raise CorruptData if a block is damaged."""
+    database, first_row = view.written_database(), max(view.bounds.low, keys.prefix(1, 0))
+    before, after = stored_between(database, b"", first_row), stored_between(database, view.bounds.high, SENTINEL)
+    for _ in paced(chain(before, contents(view), after)):
+        pass
+
+
+def endpoint_of(locations: RangeLocations) -> Endpoint:
+    """Return an endpoint that has the member's name and certificate."""
     tls = peer_contexts(*locations.tls_files) if locations.tls_files is not None else (None, None)
-    endpoint = Endpoint(real_environment(), locations.cluster, locations.name, locations.region, *tls)
+    return Endpoint(real_environment(), locations.cluster, locations.name, locations.region, *tls)
+
+
+async def _fetch(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Path) -> None:
+    endpoint, received_bytes = endpoint_of(locations), 0
     try:
-        await fetch_range(await endpoint.connect(peer), bounds, path)
+        fetching = asyncio.ensure_future(fetch_range(await endpoint.connect(peer), bounds, path))
+        while (await asyncio.wait([fetching], timeout=STALL_SECONDS))[1]:
+            before, received_bytes = received_bytes, _size_bytes(path)
+            if received_bytes == before:
+                fetching.cancel()
+                raise TimeoutError(f"it has sent nothing for {STALL_SECONDS:g} s")
+        fetching.result()
     finally:
         await endpoint.close()
 
 
-def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> StorageView:
+def _size_bytes(folder: Path) -> int:
+    return sum([file.stat().st_size for file in folder.glob("*")])
+
+
+def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> tuple[bytes, Frontier]:
     """Copy the range of a key from any replica, like `copy_replica`. It may be split or moved in the meantime.
+
+    Returns:
+        The end of the keys of the closed storage view at `path`, and its frontier.
 
     Raises:
         BackupError: No replica could be copied. The message has the reason for each.
@@ -98,7 +129,8 @@ def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> St
         failures = []
         for peer in paced(found.replicas):
             try:
-                return copy_replica(locations, peer, Bounds(key, found.high), path, position_min)
+                with closing(copy_replica(locations, peer, Bounds(key, found.high), path, position_min)) as view:
+                    return view.bounds.high, view.frontier
             except (BorealError, OSError) as error:
                 failures.append(f"{peer.name}: {error}")
                 logger.info("could not copy the range %s from %s", range_name(key), failures[-1])

@@ -54,6 +54,7 @@ from deploy.server.config import Config, ConfigError, NodeSettings
 from deploy.server.data.checkpoints import Checkpoints
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.retention import Retention
+from deploy.server.data.scrub import Scrubber, scrub_problems
 from deploy.server.data.view_consumer import mark_damaged
 from deploy.server.data_directory import (
     LOCAL_GATEWAYS_NAME,
@@ -96,6 +97,7 @@ from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica
 from journal.settings import AppliedBy
 from journal.system import resident_bytes
+from storage.encoding.versions import DamagedView
 from storage.view import StorageView
 
 if TYPE_CHECKING:
@@ -130,7 +132,6 @@ class Node:
         local_gateways: The node's local gateways, or None if it has none or has not got that far.
         http_port: The HTTP port, once started.
         http: None until the first HTTP connection.
-        uploads_until: For a node of `boreal serve`, the monotonic time until which it writes to its archive.
     """
 
     journal: JournalPart
@@ -167,7 +168,6 @@ class Node:
         self.sql: SqlPart | None = None
         self.local_gateways: LocalGateways | None = None
         self.http_port = 0
-        self.uploads_until = 0.0
         self.http: NodeHttpServer | None = None
         self.loop_waiting = LoopLagMonitor()
         self.history = MetricHistory()
@@ -202,6 +202,11 @@ class Node:
     def archiver(self) -> Archiver | None:
         """Return the archiver of a member that has an archive."""
         return self._context.archiver
+
+    @property
+    def scrubber(self) -> Scrubber:
+        """Return the scrubber, which has no places on a gateway."""
+        return self._context.scrubber
 
     @property
     def view(self) -> StorageView | None:
@@ -240,7 +245,9 @@ class Node:
         asyncio.get_running_loop().set_exception_handler(self._on_loop_exception)
         try:
             await self._start()
-        except BaseException:
+        except BaseException as error:
+            if exit_status(error, is_member=self.config.node.is_member) == EXIT_VIEW:
+                self._fail(error)
             await self._closing.aclose()
             raise
 
@@ -293,7 +300,7 @@ class Node:
             self._diagnostic_state,
             journal.range_locations if isinstance(journal, Member) else None,
         )
-        control.placer = journal.placer
+        control.placer, control.scrubber = journal.placer, context.scrubber
         if isinstance(journal, Member) and self.view is not None:
             control.erasure = partial(request_erasure, journal)
         if journal.placer is not None:
@@ -311,8 +318,12 @@ class Node:
         journal.run()
         if context.archiver is not None:
             context.archiver.start()
+            context.scrubber.add("archive", context.archiver.scrub)
+            context.archiver.request_scrub = partial(context.scrubber.request, ["archive"])
             self._closing.push_async_callback(context.archiver.close)
         context.spawn(Eraser(journal, self.sql).run())
+        context.spawn(context.scrubber.run())
+        self._closing.push_async_callback(context.scrubber.close)
         if self.local_gateways is not None:
             await self.local_gateways.start()
         self._is_serving = True
@@ -326,9 +337,13 @@ class Node:
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
 
+    def allow_uploads(self, seconds: float) -> None:
+        """Let a node of `boreal serve` write to its archive for this long from now."""
+        self._context.uploads_until = time.monotonic() + seconds
+
     def _is_uploader(self) -> bool:
         if self._context.hosted_as:
-            return time.monotonic() < self.uploads_until
+            return self._context.may_upload
         return self.replica.is_leader or self._draining  # the next leader may be stopping too
 
     def _prepare_local_gateways_directory(self) -> None:
@@ -572,9 +587,11 @@ class Node:
             uptime_seconds=round(time.monotonic() - self._began, 3),
             resident_bytes=resident_bytes(),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
+            backup_read_at=utc_text(round(backup.read_at * 1e6)) if backup is not None and backup.read_at else "",
             kms_key=kms_key_in_use(config),
             versions_begin_at=utc_text(max([view.horizon for view in views], default=0)),
             versions_percent=round(100 * self.journal.versions.fill),
+            scrub=self.scrubber.places,
         )
         disk = self.disk
         status.disk_room_bytes, status.disk_reserve_bytes = max(disk.measure(), 0), disk.reserve_bytes
@@ -587,6 +604,7 @@ class Node:
         status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
         status.problems = [
             *encryption_problems(config.encryption),
+            *scrub_problems(status.scrub),
             *problems_of(status, certificate_expiry_times(config), backup),
         ]
         status.problems += self.memory.problems()
@@ -627,13 +645,18 @@ class Node:
             return
         self.fatal = error
         if (status := exit_status(error, is_member=self.config.node.is_member)) == EXIT_VIEW:
-            mark_damaged(Path(self.config.node.data_directory))
-            logger.critical(
-                "the node is stopping: %s; the next start rebuilds the storage view from the event log", error
-            )
+            mark_damaged(Path(self.config.node.data_directory), may_be_transient=_may_be_transient(error))
+            logger.critical("the node is stopping: %s; the next start rebuilds a damaged storage view", error)
         elif status != EXIT_AGAIN:
             logger.log(stop_log_level(error), "the node is stopping: %s", error)
         self.stopped.set()
+
+
+def _may_be_transient(error: BaseException | None) -> bool:
+    """Check whether the DamagedView among the causes of an error may come from a single failed read."""
+    while error is not None and not isinstance(error, DamagedView):
+        error = error.__cause__
+    return error is not None and error.may_be_transient
 
 
 def _import_parts(config: Config) -> tuple[type[JournalPart], Callable[..., SqlPart] | None]:

@@ -53,7 +53,9 @@ from deploy.tools.cli.mcp import mcp
 from deploy.tools.cli.node import member, storage
 from deploy.tools.cli.options import file_option, json_option, option
 from deploy.tools.cli.remembered import recall, remember
+from deploy.tools.cli.salvage import salvage
 from deploy.tools.cli.sandbox import sandbox
+from deploy.tools.cli.scrub import scrub
 from deploy.tools.cli.serve import serve
 from deploy.tools.cli.service import cluster, service
 from deploy.tools.cli.sql import sql
@@ -62,7 +64,7 @@ from deploy.tools.cli.status import stop as stop_command
 from deploy.tools.cli.stream import stream
 from deploy.tools.cli.undo import undo
 from deploy.tools.cli.usage import bill, usage
-from journal.errors import BorealError, NodeFatal, stop_log_level
+from journal.errors import BorealError, CorruptData, NodeFatal, stop_log_level
 
 if TYPE_CHECKING:
     from deploy.server.node.server import Node
@@ -242,7 +244,7 @@ def _check_libraries() -> None:
 async def _run(config: configuration.Config, prepare: Prepare | None) -> int:
     """Run a node until it stops and return the exit status.
 
-    The node is restarted in this process if it has received a base snapshot from another member.
+    The node is restarted in this process if it has received a base snapshot, or rebuilt its storage view.
     """
     while True:
         status = await _run_once(config, prepare)
@@ -251,6 +253,7 @@ async def _run(config: configuration.Config, prepare: Prepare | None) -> int:
 
 
 async def _run_once(config: configuration.Config, prepare: Prepare | None) -> int:
+    from deploy.server.data.table_scrub import ViewRebuilt
     from deploy.server.node.server import Node
 
     node = Node(config)
@@ -296,6 +299,12 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         task.cancel()
     if node.fatal is not None:
         status = exit_status(node.fatal, is_member=config.node.is_member)
+        if isinstance(node.fatal, ViewRebuilt):
+            try:
+                await node.stop()
+            except CorruptData as error:  # closing the old storage view may report its damage again
+                logs.logger.warning("while restarting: %s", error)
+            return 0 if stop.is_set() else status
         if status == EXIT_AGAIN:
             await node.abandon()
         else:
@@ -387,7 +396,7 @@ def _add_alias(group: click.Group, command: click.Command, name: str | None = No
 _GROUPS = (
     click.Group(
         "data",
-        [backup, branch, export, history, import_database, restore, undo, usage, verify],
+        [backup, branch, export, history, import_database, restore, salvage, scrub, undo, usage, verify],
         help="Back up, restore, import, export and check data, and show or undo its changes.",
     ),
     click.Group("node", [debug, member, storage], help="Diagnose a node, and manage members and storage nodes."),
