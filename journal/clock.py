@@ -1,33 +1,32 @@
-"""Hybrid clock: timestamps that follow the host's clock but never repeat or decrease.
+"""Hybrid clock: timestamps that follow trusted time but never repeat or decrease.
 
-A timestamp is an int in microseconds since the Unix epoch. `now_us` returns the larger of the host's time and the last
-timestamp issued or observed plus one. `observe` records timestamps that other nodes issued. A host clock that jumps
-back therefore affects only recency. Isolation never depends on the clock, because conflict checks compare commit
-timestamps, which follow log order (architecture §3).
+A timestamp is an int in microseconds since the Unix epoch. `now_us` returns the larger of the trusted time
+(`journal.trusted_time`) and the last timestamp issued or observed plus one. `observe` records timestamps that other
+nodes issued. Isolation never depends on the clock, because conflict checks compare commit timestamps, which follow log
+order (architecture §3).
 """
 
 from __future__ import annotations
 
 from journal.environment import WallClock
+from journal.trusted_time import TrustedClock
 
 
-class HybridClock:
-    """Issues strictly increasing timestamps for batches of proposals. `source` is the host's clock."""
+class HybridClock(TrustedClock):
+    """Issues strictly increasing timestamps for batches of proposals. `host` is the host's clock."""
 
-    __slots__ = ("_last_us", "_source")
-
-    def __init__(self, source: WallClock) -> None:
-        self._source = source
+    def __init__(self, host: WallClock) -> None:
+        super().__init__(host)
         self._last_us = 0
 
     @property
     def present_us(self) -> int:
-        """Return the later of the last timestamp and the host's time, without issuing one."""
-        return max(self._source.wall_us(), self._last_us)
+        """Return the later of the last timestamp and the trusted time, without issuing one."""
+        return max(self.trusted_us(), self._last_us)
 
     def now_us(self) -> int:
         """Issue a timestamp that is larger than every timestamp issued or observed before."""
-        now = self._source.wall_us()
+        now = int(self._monotonic() * 1e6) + self._offset_us  # Hot path: `trusted_us`, inlined
         if now <= self._last_us:
             now = self._last_us + 1
         self._last_us = now

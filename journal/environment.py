@@ -188,6 +188,7 @@ class Environment:
     Attributes:
         synchronizer: Factory for the object that runs fsyncs. None selects the best implementation that the host
             supports (`journal.log.fsync`).
+        boot_id: Stays the same for as long as the monotonic clock keeps its starting point. Empty if unknown.
     """
 
     clock: WallClock
@@ -196,3 +197,4 @@ class Environment:
     network: Network
     clock_error: ClockErrorSource = UnknownClockError()
     synchronizer: Callable[[asyncio.AbstractEventLoop, DiskFile], Synchronizer] | None = None
+    boot_id: str = ""

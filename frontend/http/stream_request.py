@@ -11,7 +11,7 @@ syntax:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple, TypeVar
 
@@ -164,16 +164,24 @@ class StreamStart(NamedTuple):
     before: CommitPoint
 
 
-def find_begin(tail: JournalTailer, wanted: StreamRequest, now_us: int, *, is_current: bool) -> StreamStart:
+def find_begin(
+    tail: JournalTailer,
+    wanted: StreamRequest,
+    now_us: int,
+    *,
+    is_current: bool,
+    objection: Callable[[int], str] = lambda _: "",
+) -> StreamStart:
     """Resolve the `from` parameter to the point at which the stream starts. This may wait (`storage.waiting`).
 
     Args:
         now_us: Current time in microseconds since the Unix epoch.
         is_current: True if this node has applied every transaction that a client could have seen.
+        objection: Returns why a time cannot be looked up (`frontend.services.time_lookups`), or "".
 
     Raises:
-        HttpError: `from` is invalid, in the future or on another timeline (22023); this node may not have received it
-            yet (57P03); or the changes after it are no longer retained (72000).
+        HttpError: `from` is invalid, in the future, among wrong timestamps or on another timeline (22023); this node
+            may not have received it yet (57P03); or the changes after it are no longer retained (72000).
     """
     log, text = tail.log, wanted.begin
     newest_lsn = log.lsn  # reading `lsn` makes the log append its pending events
@@ -199,7 +207,13 @@ def find_begin(tail: JournalTailer, wanted: StreamRequest, now_us: int, *, is_cu
                 raise _ahead(f"position {text}", f"the newest is {log.position}", is_current)
             position = int(text) + 1
         else:
-            position = position_after(log, _unix_us(text, now_us))
+            unix_us = _unix_us(text)
+            if doubt := objection(unix_us):
+                hint = f"{doubt} Use a position instead of a time. sys.journal shows the position of each transaction."
+                raise _invalid(f"from: cannot tell which transactions had committed at {text}", hint)
+            if unix_us > now_us:
+                raise _invalid(f"from: {text} is in the future")
+            position = position_after(log, unix_us)
         if text != "now" and position < oldest_position(tail) and not _is_archived(tail, position):
             raise not_retained(tail)
         before = _commit_before(tail, position)
@@ -264,7 +278,7 @@ def _commit_before(tail: JournalTailer, position: int) -> CommitPoint:
     return CommitPoint(position - 1, place_of(log, position - 1).commit_ts, lsn)
 
 
-def _unix_us(text: str, now_us: int) -> int:
+def _unix_us(text: str) -> int:
     try:
         parsed = datetime.fromisoformat(text)
     except ValueError:
@@ -274,10 +288,7 @@ def _unix_us(text: str, now_us: int) -> int:
         ) from None
     if parsed.tzinfo is None:
         raise _invalid(f"from: {text} has no time zone", "Add one, such as Z or +02:00.")
-    unix_us = (parsed - _EPOCH) // timedelta(microseconds=1)
-    if unix_us > now_us:
-        raise _invalid(f"from: {text} is in the future")
-    return unix_us
+    return (parsed - _EPOCH) // timedelta(microseconds=1)
 
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

@@ -27,6 +27,7 @@ from frontend.http.errors import HttpError
 from frontend.http.stream_request import StreamRequest, StreamStart, find_begin, not_retained, parse_request
 from frontend.http.stream_writers import StreamWriter, WebSocketWriter, writer_for
 from frontend.services.node_state import Services
+from frontend.services.time_lookups import objection
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.identity import check_in_region, has_regional_limit
 from frontend.stream.changes import Part, TableName
@@ -99,7 +100,10 @@ class StreamEndpoint:
             reader, startup = await self._login.enter(request, request.query.get("database"))
             names = [name for name, _ in request.query.items()]
             wanted = parse_request(request.query, names, request.headers.get("Last-Event-ID"))
-            find = partial(find_begin, self.tail, wanted, time.time_ns() // 1000, is_current=is_current)
+            history = self.services.backend.history
+            now_us = time.time_ns() // 1000 - history.host_ahead_us()
+            objects = partial(objection, self.tail.view, history)
+            find = partial(find_begin, self.tail, wanted, now_us, is_current=is_current, objection=objects)
             begin = await waiting.call(find)
             self._require_capacity()
             process_id, secret = self._registry.allocate()

@@ -85,6 +85,12 @@ class History(Protocol):
         No later commit will get such a timestamp. The unit is microseconds since the Unix epoch.
         """
 
+    def doubtful_periods(self) -> list[tuple[int, int]]:
+        """Return the periods whose timestamps may be wrong, besides the stored ones (`journal.trusted_time`)."""
+
+    def host_ahead_us(self) -> int:
+        """Return how far this host's clock is ahead of the journal's time, or behind if negative. 0 if they agree."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backend:

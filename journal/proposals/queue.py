@@ -165,6 +165,9 @@ class ProposalQueue:
     def next_entry(self) -> bytes | None:
         """Dequeue and return the next Raft entry, or None if nothing can be ordered in this driver iteration."""
         if not self._membership.is_alone and self.term != self._consensus.raftCurrentTerm:
+            if not self._clock.is_set:  # The peers' clocks have yet to be read. The driver asks again shortly.
+                self.waits_for = Wait.REST
+                return None
             self._begin_term(self._consensus.raftCurrentTerm)
         waiting = self.waiting
         if (

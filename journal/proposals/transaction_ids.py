@@ -70,18 +70,27 @@ class TransactionIds:
         after_us: High-water mark of earlier allocators. All new ids have a later timestamp.
         reserve: Durably records that ids up to a timestamp (µs) may have been used. None if ids need not be unique
             across restarts.
+        limit: Returns the latest timestamp that an id should have, whatever the host's clock says. An id from the
+            future would make a search for its transaction begin too late.
     """
 
-    __slots__ = ("_last_us", "_node", "_reserve", "_reserved_us", "_source")
+    __slots__ = ("_last_us", "_limit", "_node", "_reserve", "_reserved_us", "_source", "_wall_us")
 
     def __init__(
-        self, source: TimestampSource, node: int, *, after_us: int = 0, reserve: Callable[[int], None] | None = None
+        self,
+        source: TimestampSource,
+        node: int,
+        *,
+        after_us: int = 0,
+        reserve: Callable[[int], None] | None = None,
+        limit: Callable[[], int] | None = None,
     ) -> None:
         if not 0 <= node <= NODE_MAX:
             raise ValueError(f"node number {node} is not within 0 … {NODE_MAX}")
-        self._source = source
+        self._source, self._wall_us = source, source.wall_us
         self._node = node
         self._reserve = reserve
+        self._limit = limit
         self._last_us = after_us
         self._reserved_us = after_us
 
@@ -92,12 +101,15 @@ class TransactionIds:
 
     def next(self) -> int:
         """Return a new id of at most 63 bits. Errors from `reserve` propagate."""
-        now = self._source.wall_us()
+        now = self._wall_us()
         if now <= self._last_us:
             now = self._last_us + 1
         if now > self._reserved_us and self._reserve is not None:
-            self._reserve(now + _RESERVED_US)
-            self._reserved_us = now + _RESERVED_US
+            if self._limit is not None:  # A clock that is far ahead always gets here.
+                now = max(min(now, self._limit()), self._last_us + 1)
+            if now > self._reserved_us:
+                self._reserve(now + _RESERVED_US)
+                self._reserved_us = now + _RESERVED_US
         self._last_us = now
         return (now << NODE_BITS) | self._node
 
@@ -138,6 +150,7 @@ class TransactionIds:
             blocks: Returns the next block.
         """
         self._source = _Blocks(blocks)
+        self._wall_us = self._source.wall_us
         self._reserve = None
 
 

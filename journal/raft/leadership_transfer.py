@@ -14,6 +14,9 @@ get the leadership back until its disk has been healthy for `_RECOVERED_SECONDS`
 **A full disk** makes the leader transfer to a full member that has room, and keeps the leadership away from a member
 (`journal.raft.free_space`).
 
+**A wrong clock** does not get into commit timestamps (`journal.trusted_time`), but its host can then keep time only by
+its peers. The leader transfers to a full member whose clock is right, and no automatic transfer goes to a wrong one.
+
 **Regions.** Without a preferred leader, the leadership goes to the quieter of two distant regions
 (`journal.runtime.leases`).
 
@@ -54,6 +57,7 @@ class Transfer:
 
     Attributes:
         holding: True during a transfer, when nothing may be ordered.
+        has_wrong_clock: Checks whether a member's clock disagrees with the trusted time.
     """
 
     def __init__(
@@ -89,6 +93,7 @@ class Transfer:
         """Time since which another member's disk has been clearly faster; 0 if it is not."""
         self._preferred_slow_at = -1e9
         self.holding = False
+        self.has_wrong_clock: Callable[[str], bool] = lambda name: False
 
     def begin(self, name: str | None, callback: TransferCallback | None) -> None:
         """Start transferring the leadership to the voter `name`, or to the best candidate if `name` is None.
@@ -122,8 +127,8 @@ class Transfer:
     def on_timer(self, quieter: str = "") -> None:
         """Start an automatic leadership transfer if another voter that has caught up should lead instead.
 
-        That is the case if this leader is a witness, has a full or much slower disk, or is not the configured preferred
-        leader, or if there is a `quieter` voter. Attempts are rate-limited.
+        That is the case if this leader is a witness, has a wrong clock or a full or much slower disk, or is not the
+        configured preferred leader, or if there is a `quieter` voter. Attempts are rate-limited.
         """
         now = self._loop.time()
         if not self._consensus.is_leader:
@@ -138,8 +143,12 @@ class Transfer:
         wanted = quicker or (self._preferred if prefers else "")
         if not (wanted or self._preferred or self._disks.is_slow(quieter)):
             wanted = quieter
-        if self._space.is_full(wanted):
+        if self._space.is_full(wanted) or self.has_wrong_clock(wanted):
             wanted = quicker = ""
+        if self.has_wrong_clock(self._own) and not self._is_caught_up(wanted):
+            successor = self._best_successor()
+            is_unfit = self._is_witness(successor) or self._space.is_full(successor) or self.has_wrong_clock(successor)
+            wanted, quicker = "" if is_unfit else successor, ""
         if self._space.is_full(self._own) and not wanted:
             successor = self._best_successor()
             wanted = "" if self._is_witness(successor) or self._space.is_full(successor) else successor
@@ -203,7 +212,8 @@ class Transfer:
     def _best_successor(self) -> str:
         """Return the name of the best voter to take over, or "" if there is no other voter.
 
-        The criteria, in order: not a witness, caught up, no full disk, no slow disk, highest match index.
+        The criteria, in order: not a witness, caught up, no full disk, no wrong clock, no slow disk, highest match
+        index.
         """
         configuration = self._membership.configuration
         candidates = [
@@ -211,6 +221,7 @@ class Transfer:
                 not member.witness,
                 self._consensus.is_caught_up(member.name),
                 not self._space.is_full(member.name),
+                not self.has_wrong_clock(member.name),
                 not self._disks.is_slow(member.name),
                 self._consensus.matched_index(member.name),
                 member.name,

@@ -127,6 +127,7 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
         error_us: The clock's self-reported error bound; -1 if unknown.
         disk_us: The fsync latency of the Raft log; -1 if unknown.
         room_bytes: The free disk space beyond the reserve (`journal.raft.free_space`).
+        trusted_us: The trusted time at that moment (`journal.trusted_time`); 0 if it is not confirmed.
     """
 
     number: int
@@ -134,6 +135,7 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
     error_us: int
     disk_us: int = -1
     room_bytes: int = UNLIMITED
+    trusted_us: int = 0
 
 
 class Note(msgspec.Struct, array_like=True, tag=9):

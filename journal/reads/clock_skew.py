@@ -15,8 +15,9 @@ their clocks. A clock that has not been compared with any other is not trusted, 
 without an error bound is neither trusted nor used as evidence.
 
 **Purpose.** Strong reads do not depend on the time of day, but commit timestamps do, and with them AS OF reads and
-retention. A leader that distrusts its clock publishes no closed timestamps (`may_close_timestamps`), and the operator
-is warned. The probes also measure the round trips (`journal.raft.timeouts`).
+retention. The samples therefore decide the trusted time (`reading`, `journal.trusted_time`), which needs no error
+bounds but has a coarse tolerance. Within it, a leader that distrusts its clock publishes no closed timestamps
+(`may_close_timestamps`), and the operator is warned. The probes also measure the round trips (`journal.raft.timeouts`).
 
 **Limitations.** The resolution is half a round trip: between regions 60 ms apart, an error below 30 ms may go
 undetected unless a closer member sees it. The error bounds come from the operator or the kernel. Skew within them is
@@ -33,6 +34,7 @@ from typing import NamedTuple
 from journal.environment import ClockErrorSource, WallClock
 from journal.raft.free_space import UNLIMITED
 from journal.raft.messages import ClockAnswer, ClockQuestion, SideMessage
+from journal.trusted_time import Reading, read_offset
 
 logger = logging.getLogger(__name__)
 
@@ -47,8 +49,6 @@ RECOVERY_SECONDS = 2.0
 DRIFT = 500e-6
 """Maximum drift rate between two clocks (500 ppm), which the kernel assumes for an uncorrected clock."""
 _ROUND_TRIPS_COUNT = 5
-_READINGS_MAX = 4
-_READING_SECONDS_MAX = 50e-6
 _UNKNOWN = -1
 
 
@@ -58,12 +58,16 @@ class _Asked(NamedTuple):
 
 
 class _Sample(NamedTuple):
-    """A peer's wall clock minus this node's monotonic clock, in µs, measured at the monotonic time `taken`."""
+    """A peer's wall clock minus this node's monotonic clock, in µs, measured at the monotonic time `taken`.
+
+    `trusted_lead_us` is how far the peer's trusted time was ahead of its wall clock, or None if it has not said.
+    """
 
     difference_us: float
     half_round_trip_us: float
     taken: float
     bound_us: int | None
+    trusted_lead_us: int | None
 
     def error_us(self, now: float) -> float:
         """Return the error bound of `difference_us` at the monotonic time `now`, including drift."""
@@ -112,7 +116,7 @@ class ClockSkewMonitor:
         self._asked: dict[str, _Asked] = {}
         self._samples: dict[str, _Sample] = {}
         self._offsets: dict[str, ClockOffset] = {}
-        self._basis_us = self._reading()[0]
+        self._basis_us = read_offset(clock)[0]
         self._trusted = False
         self._distrusted = False
         self._agrees_since: float | None = None
@@ -122,7 +126,7 @@ class ClockSkewMonitor:
     @property
     def trusted(self) -> bool:
         """Return whether this node's clock is within its error bound, judging by the other members' clocks."""
-        if abs(self._reading()[0] - self._basis_us) > ALLOWANCE_US:
+        if abs(read_offset(self._clock)[0] - self._basis_us) > ALLOWANCE_US:
             self.judge()  # the wall clock has just been stepped
         return self._trusted
 
@@ -154,6 +158,14 @@ class ClockSkewMonitor:
         """Return the measured offset of a peer's clock, or None if there is no recent sample."""
         return self._offsets.get(name)
 
+    def reading(self, name: str) -> Reading | None:
+        """Return a peer's clocks relative to this node's monotonic clock, or None if there is no recent sample."""
+        sample, now = self._samples.get(name), self._clock.monotonic()
+        if sample is None or now - sample.taken > FRESH_SECONDS:
+            return None
+        offset_us, lead_us = round(sample.difference_us), sample.trusted_lead_us
+        return Reading(offset_us, round(sample.error_us(now)), None if lead_us is None else offset_us + lead_us)
+
     # ---- messages ---------------------------------------------------------------------------------------------------
 
     def on_timer(self) -> None:
@@ -174,13 +186,18 @@ class ClockSkewMonitor:
         self.judge()
 
     def on_probe(
-        self, name: str, question: ClockQuestion, disk_us: int = _UNKNOWN, room_bytes: int = UNLIMITED
+        self,
+        name: str,
+        question: ClockQuestion,
+        disk_us: int = _UNKNOWN,
+        room_bytes: int = UNLIMITED,
+        trusted_us: int = 0,
     ) -> None:
         """Reply to a peer's clock probe. The reply also carries the state of the disk (see `ClockAnswer`)."""
         wall_us = self._clock.wall_us()
         bound_us = self._error.error_us()
         error_us = _UNKNOWN if bound_us is None else bound_us
-        self._post(name, ClockAnswer(question.number, wall_us, error_us, disk_us, room_bytes))
+        self._post(name, ClockAnswer(question.number, wall_us, error_us, disk_us, room_bytes, trusted_us))
 
     def on_reply(self, name: str, answer: ClockAnswer) -> None:
         """Record the clock sample from a peer's reply, unless the stored sample is still more accurate."""
@@ -191,7 +208,8 @@ class ClockSkewMonitor:
         self._round_trips.setdefault(name, deque(maxlen=_ROUND_TRIPS_COUNT)).append(now - asked.monotonic)
         middle_us = (asked.monotonic + now) / 2 * 1e6
         bound_us = None if answer.error_us == _UNKNOWN else answer.error_us
-        sample = _Sample(answer.wall_us - middle_us, (now - asked.monotonic) / 2 * 1e6, now, bound_us)
+        lead_us = answer.trusted_us - answer.wall_us if answer.trusted_us else None
+        sample = _Sample(answer.wall_us - middle_us, (now - asked.monotonic) / 2 * 1e6, now, bound_us, lead_us)
         kept = self._samples.get(name)
         if kept is not None and kept.bound_us == bound_us:
             apart_us = abs(sample.difference_us - kept.difference_us)
@@ -200,6 +218,7 @@ class ClockSkewMonitor:
                 and kept.error_us(now) < sample.half_round_trip_us
                 and now - kept.taken < FRESH_SECONDS / 2
             ):
+                self._samples[name] = kept._replace(trusted_lead_us=lead_us)
                 return
         self._samples[name] = sample
         self.judge()
@@ -208,7 +227,7 @@ class ClockSkewMonitor:
 
     def judge(self) -> None:
         """Recompute the peers' offsets from the current samples, and decide whether this node's clock is trusted."""
-        self._basis_us, now = self._reading()
+        self._basis_us, now = read_offset(self._clock)
         own_us = self._error.error_us()
         self._offsets = {
             name: self._compare(sample, now, own_us)
@@ -247,14 +266,3 @@ class ClockSkewMonitor:
         if own_us is not None and sample.bound_us is not None:
             agrees = abs(offset_us) <= own_us + sample.bound_us + error_us + ALLOWANCE_US
         return ClockOffset(round(offset_us), round(error_us), sample.bound_us, agrees)
-
-    def _reading(self) -> tuple[float, float]:
-        """Return (wall clock minus monotonic clock in µs, monotonic seconds), read nearly simultaneously."""
-        clock = self._clock
-        for _ in range(_READINGS_MAX):
-            before = clock.monotonic()
-            wall_us = clock.wall_us()
-            after = clock.monotonic()
-            if after - before <= _READING_SECONDS_MAX:
-                break
-        return wall_us - (before + after) / 2 * 1e6, after

@@ -39,6 +39,7 @@ from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Confirmed, Status
 from journal.remote.shares import EVERYTHING, Interest
 from journal.runtime.lifecycle import Lifetime
+from journal.trusted_time import Period
 
 PREDICTED_US = 60_000_000
 """A gateway remembers the keys of this much log time, and those after `Adjudicator.kept_since`."""
@@ -86,6 +87,7 @@ class JournalClient:
         self._copy: InFlightCopy | None = None
         self.propose, self.propose_large = self._commits.propose, self._commits.propose_large
         links.on_change, links.on_status, links.on_tick = self._on_change, follower.on_status, follower.on_tick
+        links.on_time = lambda reading: self.clock.judge([reading], is_voter=False)
         endpoint.serve(messages.BARRIER, self._serve_barrier)
 
     # ---- members ----------------------------------------------------------------------------------------------------
@@ -169,8 +171,17 @@ class JournalClient:
         return self.status.member_formats
 
     def now_us(self) -> int:
-        """Return the journal's time (µs) as last reported. History expires by it, whatever this host's clock says."""
+        """Return the journal's time (µs) as last reported, whatever this host's clock says."""
         return max(self._follower.closed_us, self.frontier.commit_ts)
+
+    def expiry_us(self) -> int:
+        """Return the time (µs) by which history expires: the journal's, unless the member's is behind that."""
+        status = self._links.status
+        return min(self.now_us(), status.expiry_us) if status is not None and status.expiry_us else self.now_us()
+
+    def doubtful_periods(self) -> list[Period]:
+        """Return the member's `TrustedClock.doubtful_periods`, as last reported."""
+        return [] if self._links.status is None else self._links.status.doubtful_periods
 
     async def _connected(self, timeout_seconds: float) -> Channel:
         links, loop = self._links, self.lifetime.loop

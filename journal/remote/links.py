@@ -21,6 +21,7 @@ from journal.channel import Channel, Endpoint
 from journal.configuration import Peer
 from journal.remote.messages import STATUS, Status
 from journal.runtime.lifecycle import Lifetime
+from journal.trusted_time import Reading, timed_reading
 
 TICK_SECONDS = 0.2
 """Interval at which the current member is asked for its status."""
@@ -75,6 +76,7 @@ class Links:
         wanted: Returns the next position that the client needs, or None if it does not follow the journal.
         on_change: Called with the former channel and the new one.
         on_status: Called with each status of the current member.
+        on_time: Called with the current member's trusted time whenever it has answered a request for its status.
         on_tick: Called every `TICK_SECONDS`.
         lost_ticks: For how many ticks no member has been ready.
     """
@@ -93,6 +95,7 @@ class Links:
         self.wanted: Callable[[], int | None] = lambda: None
         self.on_change: Callable[[Channel | None, Channel], None] = lambda former, channel: None
         self.on_status: Callable[[Status], None] = lambda status: None
+        self.on_time: Callable[[Reading], None] = lambda reading: None
         self.on_tick: Callable[[], None] = lambda: None
 
     def start(self) -> None:
@@ -193,11 +196,15 @@ class Links:
     def _ask(self, link: Link) -> None:
         if link.channel is not None and link.unanswered_ticks is None:
             link.unanswered_ticks = 0
-            link.channel.request(STATUS, 0, partial(self._on_status, link))
+            asked_at = self._endpoint.environment.clock.monotonic()
+            link.channel.request(STATUS, 0, partial(self._on_status, link, asked_at))
 
-    def _on_status(self, link: Link, status: Status | None) -> None:
+    def _on_status(self, link: Link, asked_at: float, status: Status | None) -> None:
         link.unanswered_ticks = None
         self._take(link, status)
+        if status is not None and status.trusted_us and link.channel is self.channel:
+            now = self._endpoint.environment.clock.monotonic()
+            self.on_time(timed_reading(status.trusted_us, status.trusted_us, asked_at, now))
 
     def _take(self, link: Link, status: Status | None) -> None:
         link.status = status

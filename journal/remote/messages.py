@@ -60,6 +60,7 @@ class Status(msgspec.Struct, array_like=True):
         is_standby: Whether it has no vote in a cluster with several regions, and so learns of commits late.
         room_bytes: The free disk space of a quorum, beyond its reserve.
         pacing_bytes: As in `journal.raft.free_space`.
+        trusted_us, expiry_us, doubtful_periods: As in `journal.trusted_time`. The times are 0 if it has none.
     """
 
     is_ready: bool
@@ -78,6 +79,9 @@ class Status(msgspec.Struct, array_like=True):
     is_standby: bool = False
     room_bytes: int = 0
     pacing_bytes: int = 0
+    trusted_us: int = 0
+    expiry_us: int = 0
+    doubtful_periods: list[tuple[int, int]] = []
 
 
 class Read(msgspec.Struct, array_like=True):

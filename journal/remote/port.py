@@ -139,6 +139,9 @@ class MemberPort:
             not replica.consensus.is_voter and transport.is_multi_region(),
             replica.space.disk_bytes,
             replica.space.pacing_bytes,
+            replica.clock.confirmed_us(),
+            replica.clock.expiry_us(),
+            replica.clock.doubtful_periods(),
         )
 
     def _closed_us(self) -> int:

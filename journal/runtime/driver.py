@@ -31,6 +31,7 @@ from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members
 from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
+from journal.runtime.timekeeper import Timekeeper
 from journal.settings import ReplicaSettings
 
 _AVERAGED_COUNT = 8
@@ -82,6 +83,7 @@ class Driver:
         members: Members,
         proposer: Proposer,
         keeper: LogCompactor,
+        timekeeper: Timekeeper,
     ) -> None:
         """Attach the components to drive. The first call of `on_timer` starts the loop."""
         self._log = core.log
@@ -98,6 +100,7 @@ class Driver:
         self._members = members
         self._proposer = proposer
         self._keeper = keeper
+        self._timekeeper = timekeeper
 
     def stop(self) -> None:
         """Cancel the periodic timer. A replica that is not running also ignores `wake`."""
@@ -145,6 +148,7 @@ class Driver:
         self._members.on_timer()
         self._queue.on_timer(horizon)
         self._reads.clock_watch.on_timer()
+        self._timekeeper.judge()
         self._reads.barriers.on_timer()
         is_alone = self._membership.is_alone
         if not is_alone:

@@ -261,4 +261,6 @@ class SystemNetwork:
 def real_environment() -> Environment:
     """Return an `Environment` with the host's clock, random source, file system and TCP."""
     # A follower draws an election timeout for every leader message; SystemRandom would make a system call each time.
-    return Environment(SystemClock(), random.Random(), SystemDisk(), SystemNetwork(), KernelClockError())
+    return Environment(
+        SystemClock(), random.Random(), SystemDisk(), SystemNetwork(), KernelClockError(), boot_id=system.boot_id()
+    )

@@ -19,6 +19,7 @@ other calls to a component further down go through callback attributes that `Rep
 | `Proposer`      | partition detection; routes each proposal                 | `journal.runtime.proposer`    |
 | `LogCompactor`   | event log fsync and Raft log compaction schedule          | `journal.runtime.compaction` |
 | `Feeds`         | catch-up from a peer's event log; serving the local one   | `journal.runtime.feeds`      |
+| `Timekeeper`    | since when this host's clock has been wrong               | `journal.runtime.timekeeper`  |
 | `Driver`        | whether an iteration is due or an fsync is in flight      | `journal.runtime.driver`       |
 
 For restarts, see `journal.runtime.recovery`. DESIGN.md has measurements from tests/journal/bench_commit.py on a 2-core
@@ -85,7 +86,9 @@ from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
 from journal.runtime.recovery import Recovered, load_fragment, recover
 from journal.runtime.report import ClusterStatus, MemberStatus, role_of
+from journal.runtime.timekeeper import Timekeeper
 from journal.settings import ReplicaSettings as ReplicaSettings
+from journal.trusted_time import TOLERANCE_US
 
 logger = logging.getLogger(__name__)
 
@@ -102,14 +105,14 @@ class Replica:
 
     Attributes:
         name: This node's name.
-        clock: The hybrid clock.
+        clock: The hybrid clock, which also has the trusted time.
         on_note: Called with each note that another member sent with `broadcast_note`.
         lifetime: The running state. `lifetime.failed` completes with the NodeFatal that stopped the replica.
         transaction_ids: Allocates ids for the transactions that start on this node.
         log, events: The Raft log and the event log.
         machine: The state machine, which adjudicates proposals and publishes events.
         transport, consensus, membership, notification, disks, transfer, forwarder: The Raft layer (`journal.raft`).
-        queue, applier, reads, members, histories, proposer, keeper, feeds, driver: See the module docstring.
+        queue, applier, reads, members, histories, proposer, keeper, feeds, timekeeper, driver: See the module's table.
         propose, submit, propose_large, begin_large: Shortcuts to the methods of `proposer`.
     """
 
@@ -171,10 +174,11 @@ class Replica:
         disk, settings = self.environment.disk, self.settings
         self.log, self.events, self.machine = found.log, found.events, found.machine
         self.clock.observe(self.events.commit_ts)
+        self.clock.resume(disk, settings.directory, self.environment.boot_id, self.events.commit_ts)
         self._id_mark = IdMark(disk, settings.directory)
         used_us = self._id_mark.us or self.events.commit_ts  # older data directories have no mark
         self.transaction_ids = TransactionIds(
-            self.environment.clock, settings.node, after_us=used_us, reserve=self._reserve_ids
+            self.environment.clock, settings.node, after_us=used_us, reserve=self._reserve_ids, limit=self._id_limit
         )
 
     def _connect(self, base: Configuration, joins: bool) -> None:
@@ -283,7 +287,8 @@ class Replica:
         self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed, self.histories.prepare_removal)
         self.feeds = Feeds(core, applier, members, proposer, keeper, self._client_tls)
         synchronizer = (environment.synchronizer or synchronizer_for)(lifetime.loop, log.file)
-        self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper)
+        self.timekeeper = timekeeper = Timekeeper(core)
+        self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper, timekeeper)
 
     def _wire_callbacks(self) -> None:
         """Set the callbacks through which components notify the components that depend on them."""
@@ -314,10 +319,14 @@ class Replica:
         applier.start_compaction = self.keeper.begin
         applier.start_fsync = self.keeper.start_fsync
         self.reads.leases.is_fit = self._stores_promptly
+        self.transfer.has_wrong_clock = self.timekeeper.should_not_lead
 
     def _stores_promptly(self) -> bool:
         is_slow = not self.driver.disk_is_idle and self.disks.is_slower(self.name, than=self.leader_name or "")
         return not (is_slow or self.applier.is_suspended or self.transport.is_paused)
+
+    def _id_limit(self) -> int:
+        return self.clock.present_us + TOLERANCE_US
 
     def _reserve_ids(self, through_us: int) -> None:
         try:
@@ -482,7 +491,7 @@ class Replica:
             applied_index=self.applier.index,
             lease_ms=max(0.0, round((consensus.lease_end() - clock.monotonic()) * 1000, 1)) if has_lease_end else None,
             closed_us=reads.closed_us,
-            closed_lag_ms=round((clock.wall_us() - reads.closed_us) / 1000, 1) if reads.closed_us else None,
+            closed_lag_ms=round((self.clock.trusted_us() - reads.closed_us) / 1000, 1) if reads.closed_us else None,
             clock_error_us=reads.clock_error_us,
             clock_trusted=reads.clock_trusted,
             read_path=None,
@@ -512,6 +521,7 @@ class Replica:
             is_disk_full=self.space.is_full(name),
             runs_sql=transport.has_gateway if is_self else transport.has_gateway_at(name),
             differs=self.histories.differs(name),
+            clock_ahead_us=self.timekeeper.ahead_us(name),
         )
 
     # ---- non-Raft messages ------------------------------------------------------------------------------------------
@@ -557,9 +567,12 @@ class Replica:
         elif isinstance(message, LeaseReturn):
             self.reads.leases.on_return(name, message)
         elif isinstance(message, ClockQuestion):
-            self.reads.clock_watch.on_probe(name, message, self.disks.report_us(), self.space.measure())
+            disk_us, room_bytes = self.disks.report_us(), self.space.measure()
+            self.reads.clock_watch.on_probe(name, message, disk_us, room_bytes, self.clock.confirmed_us())
         elif isinstance(message, ClockAnswer):
             self.reads.clock_watch.on_reply(name, message)
+            if not self.clock.is_set:
+                self.timekeeper.judge()
             self.members.on_round_trip()
             self.disks.record(name, message.disk_us)
             self.space.record(name, message.room_bytes)

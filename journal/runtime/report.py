@@ -21,6 +21,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
         region: The member's region label. Empty if unknown.
         runs_sql: Whether the member is known to have the tables and to serve SQL.
         differs: Whether the member and the reporting node have committed different transactions.
+        clock_ahead_us: How far the member's clock is ahead of trusted time, or behind if negative. 0 if it agrees.
     """
 
     name: str
@@ -39,6 +40,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
     is_disk_full: bool = False
     runs_sql: bool = False
     differs: bool = False
+    clock_ahead_us: int = 0
 
 
 class ClusterStatus(msgspec.Struct, kw_only=True):

@@ -111,6 +111,15 @@ _prctl = _libc.prctl
 adjtimex: Callable[[Any], int] | None = getattr(ctypes.CDLL(None), "adjtimex", None)
 
 
+def boot_id() -> str:
+    """Return a text that changes whenever `uptime_seconds` starts again, or "" if the system does not tell."""
+    try:
+        with open("/proc/sys/kernel/random/boot_id") as file:
+            return file.read().strip()
+    except OSError:
+        return ""
+
+
 def prepare_child() -> Callable[[], None]:
     """Return a function that a forked child calls in order to be killed when this process exits."""
     return partial(exit_with_parent, os.getpid())

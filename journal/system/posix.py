@@ -98,6 +98,15 @@ uptime_seconds: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_MON
 adjtimex: Callable[[Any], int] | None = None
 
 
+def boot_id() -> str:
+    """Return a text that changes whenever `uptime_seconds` starts again, or "" if the system does not tell."""
+    sysctl = getattr(ctypes.CDLL(None), "sysctlbyname", None)
+    text, size = ctypes.create_string_buffer(64), ctypes.c_size_t(63)
+    if sysctl is None or sysctl(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t(0)):
+        return ""
+    return text.value.decode()
+
+
 @cache
 def _guard() -> subprocess.Popen[bytes]:
     """Start a shell that kills its own process group when this process exits, and so closes the shell's input."""

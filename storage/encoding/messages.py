@@ -40,6 +40,8 @@ STATUS_REQUESTS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 9)
 OPEN_TRANSACTIONS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 10)
 """The open transactions whose IDs SQL has revealed (`frontend.services.transaction_registry`)."""
 TRANSACTION_HEARTBEATS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 11)
+WRONG_TIMES_KEY = keys.prefix(PRESENCE_STORAGE_ID, 12)
+"""The periods for which commit timestamps are wrong (`storage.wrong_times`)."""
 DERIVED_KEY = keys.prefix(JOBS_STORAGE_ID, 3)
 """Written by every transaction that derives an index (`storage.mvcc.derived_indexes`)."""
 ERASED_PREFIXES = (STATISTICS_STORAGE_ID.to_bytes(4), MESSAGES_PREFIX, NOTIFICATIONS_PREFIX, AUTO_STATISTICS_PREFIX)

@@ -774,7 +774,7 @@ class StorageNode:
     async def _maintain(
         self, view: StorageView, oldest_snapshot: Callable[[], int], horizon: Callable[[], Awaitable[int]]
     ) -> None:
-        await maintain(view, self._lifetime, self._client.environment.clock.wall_us, oldest_snapshot, horizon)
+        await maintain(view, self._lifetime, self._client.clock.trusted_us, oldest_snapshot, horizon)
 
     async def _maintain_system_view(self) -> None:
         view = self._system_view
@@ -793,7 +793,7 @@ class StorageNode:
 
     async def _update_horizon(self) -> None:
         while self._limits.retention_us:
-            expired_us = self._client.now_us() - self._limits.retention_us
+            expired_us = self._client.expiry_us() - self._limits.retention_us
             self._horizon = min(expired_us, await self._needed_us())
             await asyncio.sleep(COLLECT_SECONDS)
 

@@ -141,6 +141,7 @@ class SimulatedNode:
         expected_failures: The reasons for which the node may currently stop itself. Empty if it must not.
         absent: True if the node should not be a member and must not be started.
         joining: True if the node, when started with an empty disk, waits to be added to the cluster.
+        boot_id: As in `Environment`. Without one, every start is like the first after a reboot.
     """
 
     def __init__(self, cluster: Cluster, number: int, name: str = "") -> None:
@@ -161,6 +162,7 @@ class SimulatedNode:
         self.replica: Replica | None = None
         self.rows = Rows()
         self.incarnation = 0
+        self.boot_id = ""
         self.stopped_at = float("inf")  # known only after `sleep`
         self._has_demand = False
         self.started = False
@@ -206,6 +208,7 @@ class SimulatedNode:
             cluster.network.of(self.name),
             self.clock_error,
             synchronizer=lambda loop, file: SimulatedSynchronizer(loop, lambda: self._synchronization_seconds(chance)),
+            boot_id=self.boot_id,
         )
 
     async def _run(self, process: Process) -> None:

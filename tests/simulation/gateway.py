@@ -149,7 +149,9 @@ class Gateways:
             view=view,
             remote=None,
             journal=JournalAdapter(replica, retries=True),
-            history=HistoryAdapter(replica.events, replica.reads.closed_now_us),
+            history=HistoryAdapter(
+                replica.events, replica.reads.closed_now_us, replica.clock.doubtful_periods, replica.clock.ahead_us
+            ),
             next_transaction_id=next_id,
             several_ids=lambda count: [next_id() for _ in range(count)],
             node_id=node.number,

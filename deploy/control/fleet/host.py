@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from deploy.control.fleet import ranged_copies, restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_copies import AuditCopies
+from deploy.control.fleet.clocks import FleetClock, wrong_clocks
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.control import Control
@@ -48,6 +49,7 @@ from deploy.control.service.audit import Copies, record_action
 from deploy.control.service.audit_store import AuditStore
 from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
+from deploy.control.service.host_clock import HostClock
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metering import DISK_COPIES, Metering
@@ -61,11 +63,11 @@ from deploy.control.service.tables import FILE_NAME as RECORDS_NAME
 from deploy.control.service.tables import Tables, stored_rows
 from deploy.server.config import ConfigError
 from deploy.server.data.disk_space import default_reserve_bytes
-from deploy.server.sandbox.faults import Faults, FaultyNetwork
+from deploy.server.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from journal.channel import Kind
-from journal.environment import Network
+from journal.environment import Network, WallClock
 from journal.errors import HistoryDiffers
-from journal.runtime.host import SystemNetwork
+from journal.runtime.host import SystemClock, SystemNetwork
 from journal.system.linux import usable_cores
 
 logger = logging.getLogger(__name__)
@@ -125,7 +127,9 @@ class FleetHost:
         presence = Presence(
             own.name, (own.address, own.port), shared_settings(settings), state.version, cores=usable_cores()
         )
-        links = self._links = Links(presence, trust.contexts, tasks, _network(settings, tasks), trust.refusal)
+        network, host_clock = _surroundings(settings, tasks)
+        links = self._links = Links(presence, trust.contexts, tasks, network, trust.refusal)
+        self.clock: HostClock = FleetClock(settings.directory, host_clock, state, links, tasks)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
         self.tables: Tables = control
         store.accounts.clusters = state.clusters
@@ -327,6 +331,7 @@ class FleetHost:
             )
         if self._state_backup.error:
             keys.append(f"the backup of the fleet's state has failed: {self._state_backup.error}")
+        keys += self.clock.warnings()
         return self._maintenance.warnings + keys + restoration.warnings(self._store) + self.metering.warnings()
 
     async def _differences(self, _: bool) -> list[str]:
@@ -410,7 +415,7 @@ class FleetHost:
         problems += filter(
             None, [drain_obstacle(state, name) for name, each in state.hosts.items() if each.is_draining]
         )
-        problems += restoration.problems(state)
+        problems += restoration.problems(state) + wrong_clocks(links)
         degraded, exposed, moving, outdated = [], [], [], []
         releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
         for key, placement in state.placements.items():
@@ -443,9 +448,10 @@ class FleetHost:
         return problems
 
 
-def _network(settings: ServiceSettings, tasks: Tasks) -> Network:
+def _surroundings(settings: ServiceSettings, tasks: Tasks) -> tuple[Network, WallClock]:
+    """Return the host's network and clock, with any injected faults."""
     if not settings.faults_file:
-        return SystemNetwork()
+        return SystemNetwork(), SystemClock()
     faults = Faults(Path(settings.faults_file), ())
     tasks.spawn(faults.run())
-    return FaultyNetwork(SystemNetwork(), faults)
+    return FaultyNetwork(SystemNetwork(), faults), SkewedClock(faults)

@@ -63,6 +63,7 @@ class Presence(msgspec.Struct, frozen=True):
         total_bytes: The size of its disk, or 0 if unknown.
         evicted: The placement whose member should move away because the disk is filling, or "".
         cores: How many CPU cores it may use, or 0 if unknown.
+        clock_ahead_us: How far its clock is ahead of the fleet's time. 0 if it agrees; None if its release cannot tell.
     """
 
     name: str
@@ -86,6 +87,7 @@ class Presence(msgspec.Struct, frozen=True):
     total_bytes: int = 0
     evicted: str = ""
     cores: float = 0
+    clock_ahead_us: int | None = None
 
     @property
     def has_space(self) -> bool:

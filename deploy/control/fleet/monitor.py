@@ -109,6 +109,8 @@ class FleetMonitor(Monitor):
         found.append(("boreal_history_differences", {}, len(await self._differences(True))))
         for name, host in state.hosts.items():
             found.append(("boreal_host_up", {"host": name, "region": host.region}, links.is_up(name)))
+            if name in links.present and (ahead_us := links.present[name].clock_ahead_us) is not None:
+                found.append(("boreal_host_clock_ahead_seconds", {"host": name}, ahead_us / 1e6))
         locked = {key for presence in links.present.values() for key in presence.locked}
         counts = Counter(
             ("system" if key == SYSTEM else "tenant", "locked" if key in locked else self._health(placement))

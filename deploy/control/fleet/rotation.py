@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -29,6 +28,7 @@ from deploy.control.service.fleet_keys import KEY_BYTES, key_id
 from deploy.control.service.named_clusters import owner_verifier
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey, new_credentials
 from frontend.wire.auth.scram import parse_verifiers
+from journal.process_time import trusted_time
 
 CHECK_SECONDS = 0.5
 CLUSTERS_MAX = 20
@@ -116,7 +116,7 @@ class KeyRotation:
         unrestricted = [key for key in valid if key.can_sign and {"*", "dsql:*"} & set(key.actions)]
         roles = {(key.principal, key.trust): key for key in valid if key.trust}  # no client knows their secrets
         for old in (*unrestricted[:1], *roles.values()):
-            successor = AccessKey(*new_credentials(), old.principal, old.actions, int(time.time()), trust=old.trust)
+            successor = AccessKey(*new_credentials(), old.principal, old.actions, int(trusted_time()), trust=old.trust)
             changes["key", successor.id] = successor
         for name in absent(state):
             changes |= removal(state, name)
@@ -127,7 +127,7 @@ class KeyRotation:
             raise Unavailable("no rotation has been started: run `boreal fleet rotate` first")
         if rotation.stage in ("finishing", "finished"):
             return {}
-        now = int(time.time())
+        now = int(trusted_time())
         changes: Changes = {("key", key.id): replace(key, secret="", revoked_at=now) for key in self._exposed(rotation)}
         return changes | {ROTATION_KEY: replace(rotation, stage="finishing", signing=rotation.current)}
 

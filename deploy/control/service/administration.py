@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import socket
 import sqlite3
-import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Literal
@@ -18,6 +17,7 @@ from deploy.control.service.audit import record_action
 from deploy.control.service.bills import PRICES, month_name, month_of
 from deploy.control.service.client import SECONDS_MAX, ServiceError
 from deploy.control.service.clusters import Cluster, ClusterStore
+from deploy.control.service.host_clock import HostClock
 from deploy.control.service.metering import Metering
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
@@ -26,6 +26,7 @@ from deploy.server.admin.api import SERVICE_SOCKET_NAME
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
 from journal import system
 from journal.errors import BorealError
+from journal.process_time import trusted_time
 
 PREFIX = b"administer "
 
@@ -65,7 +66,7 @@ class ShowAccounts(msgspec.Struct, tag=True):
 
 
 class ShowDisk(msgspec.Struct, tag=True):
-    """Return the problems and the warnings about this host's disk."""
+    """Return the problems and the warnings about this host's disk and clock."""
 
 
 Request = ChangeCluster | SetQuotas | SetPrices | ShowAccounts | ShowDisk
@@ -92,8 +93,15 @@ class Administration:
     """Serves `administer`, and writes an audit entry for each change."""
 
     def __init__(
-        self, directory: Path, store: ClusterStore, tables: Tables, metering: Metering, override: Override
+        self,
+        directory: Path,
+        store: ClusterStore,
+        tables: Tables,
+        metering: Metering,
+        override: Override,
+        clock: HostClock,
     ) -> None:
+        self._clock = clock
         self._directory = directory
         self._accounts = store.accounts
         self._tables = tables
@@ -114,7 +122,8 @@ class Administration:
         match request:
             case ShowDisk():
                 problem = await self._metering.full_disk()
-                return {"problems": [problem] if problem else [], "warnings": self._metering.warnings()}
+                warnings = self._metering.warnings() + self._clock.warnings()
+                return {"problems": [problem] if problem else [], "warnings": warnings}
             case ShowAccounts():
                 return {
                     key: {"use": use, "quotas": quotas(key)} for key, use in self._metering.use_by_account().items()
@@ -127,7 +136,7 @@ class Administration:
                     lambda: {(QUOTAS.name, account): msgspec.convert(asdict(quotas(account)) | parameters, Quotas)}
                 )
             case SetPrices(prices):
-                await self._tables.change(lambda: {(PRICES.name, month_name(month_of(time.time()))): prices})
+                await self._tables.change(lambda: {(PRICES.name, month_name(month_of(trusted_time()))): prices})
                 parameters = asdict(prices)
         texts = {key: "default" if value is None else str(value) for key, value in parameters.items()}
         for recipient in {account, DEFAULT_ACCOUNT}:

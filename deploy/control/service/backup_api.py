@@ -7,7 +7,6 @@ are DSQL's actions on the cluster and all its peers, under their last policies i
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from typing import Annotated, Any, Literal
 
@@ -24,6 +23,7 @@ from deploy.control.service.operations import Caller, Response, RestoreCluster, 
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint, sources_of
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.tables import Changes
+from journal.process_time import trusted_time
 
 POINTS_MAX = 200
 """How many requested backups an account can have."""
@@ -151,7 +151,7 @@ class _BackupApi:
         return next(each for each in point.sources if self._is_own(each, caller))
 
     def _points(self, caller: Caller) -> dict[str, RecoveryPoint]:
-        now, points = time.time(), self._scope.tables.read(POINTS).values()
+        now, points = trusted_time(), self._scope.tables.read(POINTS).values()
         own = [point for point in points if any(self._is_own(each, caller) for each in point.sources)]
         return {_backup_arn(caller, each.identifier): each for each in own if not each.is_deleted(now)}
 
@@ -193,7 +193,7 @@ class _BackupApi:
         return {"BackupVaultName": name, "BackupVaultArn": _backup_arn(caller, name, "backup-vault")}
 
     async def start_backup(self, request: _StartBackup, caller: Caller) -> Response:
-        identifier, now, receipt = new_identifier(), time.time(), receipt_of(request, caller)
+        identifier, now, receipt = new_identifier(), trusted_time(), receipt_of(request, caller)
         days, response = request.lifecycle.delete_after_days, Response()
 
         def decide() -> Changes:

@@ -43,6 +43,7 @@ from deploy.server.backup.listing import reaches_by_range, read_listing
 from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read_contents
 from deploy.server.backup.target import BackupError, open_target
 from journal.errors import BorealError
+from journal.process_time import expiry_time, trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -175,7 +176,7 @@ class Backups:
     @property
     def errors(self) -> dict[str, str]:
         """Return why backups have failed or are late, by the keys of `latest`."""
-        late_at = time.time() - 2 * self._settings.backup_seconds - CHECK_SECONDS_MAX
+        late_at = trusted_time() - 2 * self._settings.backup_seconds - CHECK_SECONDS_MAX
         errors = {key: "it is overdue" for key, each in self.latest.items() if each.current_at < late_at}
         return errors | self._errors
 
@@ -253,7 +254,7 @@ class Backups:
     def _needs_help(self, record: Cluster) -> bool:
         """Check whether a scheduled backup should run now in place of the member."""
         key, known = record.journal_key, self.latest.get(record.journal_key, Backup(0.0, False))
-        if key in self._jobs or abs(time.time() - known.at) < LAG_RETRY_SECONDS:
+        if key in self._jobs or abs(trusted_time() - known.at) < LAG_RETRY_SECONDS:
             return False
         if not self._supervisor.is_awake(record.identifier):
             del self._watched[key]
@@ -303,13 +304,14 @@ class Backups:
         if not (is_ranged and position and await self._in_folder(folder, partial(_reaches, position))):
             await run_command(store, record, "backup", "take", address, *options, target=address)
         if expires and settings.backup_keep_days:
-            keep = f"--keep={settings.backup_keep_days}"
+            lag_days = round((trusted_time() - expiry_time()) / 86_400, 3)  # the command has only the host's clock
+            keep = f"--keep={settings.backup_keep_days + lag_days}"
             await run_command(store, record, "backup", "expire", address, keep, target=address)
         return await self._in_folder(folder, read_contents)
 
     async def _take_scheduled(self, record: Cluster, *, is_forced: bool) -> str:
         """Bring the cluster's own folder up to date if that is due. Return the error, or ""."""
-        key, directory, now = record.journal_key, self._store.directory(record.identifier), time.time()
+        key, directory, now = record.journal_key, self._store.directory(record.identifier), trusted_time()
         last, folder = read_outcome(directory, _KIND), record.backup_folder
         position, erased_us = read_position(directory), read_erasure(directory)
         content = f"{self._address(folder)} {position}"
@@ -329,11 +331,11 @@ class Backups:
             outcome = last
             if is_forced or has_changed or position is None or content != last.content:
                 objects = await self._take(record, folder, expires=position != 0)
-                outcome = Outcome(time.time(), "", now, content, erased_us, objects)
+                outcome = Outcome(trusted_time(), "", now, content, erased_us, objects)
             self.latest[key] = Backup(outcome.at, False, now)
             self._errors.pop(key, None)
         except (BorealError, OSError) as error:
-            outcome = replace(last, at=time.time(), error=str(error) or repr(error))
+            outcome = replace(last, at=trusted_time(), error=str(error) or repr(error))
             self.latest[key], self._errors[key] = Backup(outcome.at, True, known.current_at), outcome.error
             logger.error("cluster %s: the backup has failed: %s", record.identifier, error)
         if outcome != last:
@@ -369,7 +371,7 @@ class Backups:
             target=settings.backup_address,
             needs_secret_key=bool(settings.backup_encrypt_to),
             size_bytes=self._store.accounts.size(point.key).size_bytes,
-            completed_at=time.time(),
+            completed_at=trusted_time(),
         )
         if new is not None or self._scope.is_in_charge(record):
             await self._update(lambda each: done if each == point else each)
@@ -403,14 +405,14 @@ class Backups:
             )
         try:
             await self._record(record)
-            now, days = time.time(), settings.backup_keep_days
+            now, days = trusted_time(), settings.backup_keep_days
             await self._update(lambda each: each.closed(now, days, message) if each.key == key else each)
         finally:  # a full disk can store no record until the cluster is gone
             await self._scope.finish_deletion(key)
 
     async def _record(self, record: Cluster) -> None:
         """Record the scheduled backup, and apply the cluster's latest policies and erasure to all its backups."""
-        key, settings, tables, now = record.journal_key, self._settings, self._scope.tables, time.time()
+        key, settings, tables, now = record.journal_key, self._settings, self._scope.tables, trusted_time()
         directory, folder = self._store.directory(record.identifier), record.backup_folder
         last, erased_us, name = read_outcome(directory, _KIND), read_erasure(directory), folder.rpartition("/")[2]
 
@@ -458,7 +460,7 @@ class Backups:
         await self._scope.tables.change(decide)
 
     async def _remove_deleted(self) -> None:
-        scope, settings, now = self._scope, self._settings, time.time()
+        scope, settings, now, expired_at = self._scope, self._settings, trusted_time(), expiry_time()
 
         def closed_if_gone(point: RecoveryPoint) -> RecoveryPoint:
             is_open = point.is_growing or point.status == "CREATING"
@@ -469,7 +471,9 @@ class Backups:
 
         def due() -> list[RecoveryPoint]:
             points = scope.tables.read(POINTS).values()
-            return [each for each in points if each.is_deleted(now) and each.target in ("", settings.backup_address)]
+            return [
+                each for each in points if each.is_deleted(expired_at) and each.target in ("", settings.backup_address)
+            ]
 
         await self._update(closed_if_gone)
         if due():

@@ -8,7 +8,6 @@ the names of their rows, because a fleet never forgets a deleted name.
 from __future__ import annotations
 
 import operator
-import time
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Any
@@ -19,6 +18,7 @@ from msgspec.structs import replace
 from deploy.control.service.accounts import SIZES, Accounts, Size
 from deploy.control.service.prices import GIGABYTE, Prices
 from deploy.control.service.tables import Changes, Record, Table
+from journal.process_time import trusted_time
 
 DAYS_KEPT = 64
 MONTHS_KEPT = 60
@@ -135,7 +135,8 @@ class Books:
     def _add(self, account: str, key: str, at: int, work: Work, growth_bytes: int) -> None:
         number, hour = at // 86_400, at // 3600
         day = self._get(_DAYS, name := f"{account}/{number % DAYS_KEPT}") or _Day(number)
-        if not number < day.number <= time.time() // 86_400:  # a batch that is months late must not replace a later day
+        today = trusted_time() // 86_400
+        if not number < day.number <= today:  # a batch that is months late must not replace a later day
             hours = day.hours if day.number == number else {}
             period = hours.get(hour, _Period()).plus(work, growth_bytes, at % 3600)
             self.changes[_DAYS.name, name] = _Day(number, hours | {hour: period})

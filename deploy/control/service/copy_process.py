@@ -24,7 +24,7 @@ from deploy.server.admin.api import ControlError, await_commits, borrow_checkpoi
 from deploy.server.backup.branch import create_branch
 from deploy.server.backup.create import BackupWriter, require_mark
 from deploy.server.backup.encryption import EncryptingTarget, parse_identities
-from deploy.server.backup.listing import RANGES, begun_ns, reaches_by_range, read_listing
+from deploy.server.backup.listing import RANGES, Segment, begun_ns, reaches_by_range, read_listing
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.restore import restore, restore_base_only
 from deploy.server.backup.shares import restore_member, restore_share
@@ -107,13 +107,20 @@ def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
         listing = read_listing(archive.items(""))
         newest = max(listing.segments, key=lambda each: each.last, default=None)
         if newest and newest.last >= position and (not needs_base or reaches_by_range(listing, newest.last)):
-            return RestorePoint(commit_ts=min(order.timestamp_us or newest.commit_ts, newest.commit_ts))
+            return _point_at(order.timestamp_us, newest)
         time.sleep(1)
     lacks_base = newest is not None and newest.last >= position
     parts = [begun_ns(each.name) / 1e9 for each in archive.items(RANGES)] if lacks_base else []
     is_stalled = all(abs(time.time() - at) > STALLED_SECONDS_MAX for at in (order.began_at, *parts))
     message = f"the source's archive lacks {'a base snapshot' if lacks_base else 'its latest commits'}"
     raise (BackupError if is_stalled else ControlError)(message)
+
+
+def _point_at(timestamp_us: int | None, newest: Segment) -> RestorePoint:
+    """Return the point to restore from a backup that has all the source's commits. None stands for the present."""
+    if timestamp_us is None or timestamp_us >= newest.commit_ts:
+        return RestorePoint(position=newest.last)
+    return RestorePoint(commit_ts=timestamp_us)
 
 
 def _copy_member(order: CopyOrder, config: Config) -> None:
@@ -141,7 +148,7 @@ def _copy_member(order: CopyOrder, config: Config) -> None:
         raise ControlError("the source has restarted")
     if writer.newest is None:
         return
-    point = RestorePoint(commit_ts=min(order.timestamp_us, writer.newest.commit_ts))
+    point = _point_at(order.timestamp_us, writer.newest)
     restore(target.with_kms_keys(), config, point, is_recent=False, progress=lambda *_: None)
 
 

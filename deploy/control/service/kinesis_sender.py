@@ -11,7 +11,6 @@ import asyncio
 import logging
 import secrets
 import socket
-import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import get_args
@@ -29,6 +28,7 @@ from frontend.stream.jsonlines import ClusterEncoder, Line
 from frontend.stream.slots import Slot
 from frontend.stream.tail import ChangeReader
 from frontend.wire.auth.sigv4 import sign_request
+from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -147,7 +147,7 @@ class KinesisSender(WebhookSender):
         """Call an operation on the target, and return the results for its records. Raise _Refused."""
         body = msgspec.json.encode({"StreamARN": self._stream.target_arn, **members})
         try:
-            if (key := self._credentials) is None or time.time() > key.renew_at:
+            if (key := self._credentials) is None or trusted_time() > key.renew_at:
                 if not isinstance(granted := await self._ask(), Credentials):
                     raise _Refused(granted, "the service has given no credentials")
                 key = self._credentials = granted

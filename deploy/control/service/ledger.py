@@ -38,6 +38,7 @@ from deploy.control.service.tables import Tables
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
 from journal.durable_files import replace_file
 from journal.errors import BorealError
+from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -81,19 +82,19 @@ class Ledger:
     def _batch(self) -> Batch:
         if self._open is None:  # after an old disk image, only the clock is ahead of the numbers that have been used
             used = [self._tables.read(POSTED).get(self._name, 0), *(each.number for each in self._batches)]
-            self._open = Batch(self._name, max(time.time_ns() // 1000, max(used) + 1))
+            self._open = Batch(self._name, max(round(trusted_time() * 1e6), max(used) + 1))
             self._batches.append(self._open)
         return self._open
 
     def add_work(self, record: Cluster, work: Work) -> None:
         """Count work that the node of a record has just done."""
-        key, batch = (record.account, record.journal_key, int(time.time()) // 3600), self._batch()
+        key, batch = (record.account, record.journal_key, int(trusted_time()) // 3600), self._batch()
         batch.work[key] = add_work(batch.work.get(key, NO_WORK), work)
 
     def set_size(self, record: Cluster, commit_ts: int, size_bytes: int) -> None:
         """Note the logical size that the node of a record has just measured, unless a later one is known."""
         key = record.journal_key
-        size = Size(commit_ts, round(time.time(), 3), size_bytes, record.account, 1 + len(record.peers))
+        size = Size(commit_ts, round(trusted_time(), 3), size_bytes, record.account, 1 + len(record.peers))
         if commit_ts >= self._accounts.size(key).commit_ts:
             self._accounts.sizes[key] = self._batch().sizes[key] = size
 
@@ -102,7 +103,7 @@ class Ledger:
         sizes = self._tables.read(SIZES)
         for key in sizes.keys() - self._accounts.clusters.keys():
             if not any(each.sizes.get(key, Size()).commit_ts == DELETED_TS for each in self._batches):
-                self._batch().sizes[key] = Size(DELETED_TS, time.time(), 0, sizes[key].account)
+                self._batch().sizes[key] = Size(DELETED_TS, trusted_time(), 0, sizes[key].account)
         return self._batches
 
     async def _gather_here(self) -> tuple[list[Batch], list[str]]:
@@ -155,7 +156,7 @@ class Ledger:
 
     async def get_bill(self, request: model.GetBill, caller: Caller) -> Response:
         """Authorize and answer a request. The operator's keys may see all accounts. Raise ApiError."""
-        arn, own, now = self._settings.cluster_arn, caller.key.account, time.time()
+        arn, own, now = self._settings.cluster_arn, caller.key.account, trusted_time()
         caller.require("GetBill", arn(own, "*"))
         is_for_all = caller.may("GetFleet", arn(DEFAULT_ACCOUNT, "*")) and not request.hourly
         if (account := request.account or ("" if is_for_all else own)) != own:

@@ -32,6 +32,7 @@ from deploy.server.backup.encryption import new_key
 from deploy.server.backup.status_file import without_secrets
 from frontend.errors import SqlError
 from journal.errors import BorealError
+from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -156,7 +157,7 @@ class Lifecycle:
                     raise ControlError("it has not been restored")
                 # Its journal may begin after the API call.
                 if is_branch or source is None or self._address(cluster, source):
-                    cluster = replace(cluster, recoverable_since=round(time.time(), 3))
+                    cluster = replace(cluster, recoverable_since=round(trusted_time(), 3))
                 if result.ranges is not None and (own := cluster.membership) is not None:
                     cluster = replace(cluster, ranges=result.ranges, membership=replace(own, is_ranged=True))
                 await self._store.save(replace(cluster, status="FAILED" if failure else "ACTIVE", failure=failure))

@@ -35,6 +35,8 @@ SERVICE_GAUGES = {
     "boreal_host_nodes": "Nodes on this host, by `state`: `running`, `asleep`, `failing` (crashes or is damaged) or "
     "`locked` (lacks its KMS key).",
     "boreal_host_up": "1 if this host is connected to the fleet's `host` in `region`, and that one is not stopping.",
+    "boreal_host_clock_ahead_seconds": "How far the clock of the fleet's `host` is ahead of the fleet's time, or "
+    "behind if negative. 0 if they agree.",
     "boreal_clusters": "The fleet's clusters, awake or not, by `kind` (`tenant` or `system`) and `health`: `healthy`, "
     "`degraded` (lacks a voter), `unavailable` (lacks a quorum) or `locked`.",
     "boreal_history_differences": "Findings that this host's files have another history than the fleet's.",

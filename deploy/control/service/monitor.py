@@ -6,7 +6,6 @@ The caller has checked the privileges (`named_clusters`). A fleet adds its other
 from __future__ import annotations
 
 import asyncio
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -19,6 +18,7 @@ from deploy.control.service.supervisor import Supervisor
 from deploy.server.admin.api import ControlError, fetch_node_state
 from deploy.server.monitoring.metric_history import Point
 from deploy.server.monitoring.status import NodeStatus
+from journal.process_time import trusted_time
 
 NODE_SECONDS_MAX = 3.0
 NODE_BYTES_MAX = 2 << 20
@@ -66,7 +66,7 @@ class Monitor:
         if backups := self._maintenance.backups.values():
             oldest = min(each.current_at for each in backups)
             found.append(("boreal_backup_timestamp_seconds", {}, oldest))
-            found.append(("boreal_backup_overdue", {}, time.time() - oldest > 2 * backup_seconds))
+            found.append(("boreal_backup_overdue", {}, trusted_time() - oldest > 2 * backup_seconds))
         if (failed_count := self._maintenance.failed_backup_count) or backups:
             found.append(("boreal_backups_failed", {}, failed_count))
         return found

@@ -12,7 +12,6 @@ import contextlib
 import hashlib
 import importlib.util
 import math
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager
@@ -42,6 +41,7 @@ from deploy.server.keys.directory import check_access
 from deploy.server.keys.kms import EncryptionError
 from frontend.wire.auth.access_keys import AccessKey, account_of
 from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, parse_policy
+from journal.process_time import trusted_time
 
 RECEIPTS_MAX = 16
 """How many of a cluster's latest changes can be retried with their client token."""
@@ -233,7 +233,7 @@ class Operations:
 
     async def prepare(self, request: model.CreateCluster, caller: Caller, count: int = 1) -> Cluster:
         """Return the unsaved record of the first of `count` new peers, or a retry's earlier one. Raise ApiError."""
-        settings, now = self._settings, time.time()
+        settings, now = self._settings, trusted_time()
         actions = {
             "CreateCluster": True,
             "TagResource": bool(request.tags),
@@ -372,7 +372,7 @@ class Operations:
             cluster = replace(cluster)  # so that the call gets a receipt
         if request.recovery_period_in_days is not None and request.recovery_period_in_days != cluster.recovery_days:
             # A longer period does not bring back the events that the shorter one has let go.
-            earliest = cluster.earliest_recoverable(time.time())
+            earliest = cluster.earliest_recoverable(trusted_time())
             since = math.ceil(earliest) if cluster.recovery_days else math.floor(earliest)
             cluster = replace(cluster, recovery_days=request.recovery_period_in_days, recoverable_since=since)
         return cluster, self._summary(cluster)
@@ -447,7 +447,7 @@ class Operations:
     async def _describe(self, cluster: Cluster) -> Response:
         recovery: Response = {"recoveryPeriodInDays": cluster.recovery_days}
         if cluster.recovery_days and cluster.status == "ACTIVE":
-            recovery["earliestRecoverableTime"] = cluster.earliest_recoverable(time.time())
+            recovery["earliestRecoverableTime"] = cluster.earliest_recoverable(trusted_time())
         response = self._summary(cluster) | {
             "deletionProtectionEnabled": cluster.deletion_protection,
             "endpoint": self._settings.endpoint(cluster.identifier),
@@ -465,7 +465,7 @@ class Operations:
                 "clusters": [*map(self._arn, [cluster, *self._peers(cluster)])],
                 **witness,
             }
-        if cluster.status == "ACTIVE" and time.time() - cluster.created_at > (
+        if cluster.status == "ACTIVE" and trusted_time() - cluster.created_at > (
             idle := self._settings.idle_status_seconds
         ):
             with contextlib.suppress(FileNotFoundError):  # it has just been deleted
@@ -532,7 +532,7 @@ class Operations:
             number=max(each.last_stream_number for each in (cluster, *self._peers(cluster))) + 1,
             target_arn=target.stream_arn,
             role_arn=target.role_arn,
-            created_at=round(time.time(), 3),
+            created_at=round(trusted_time(), 3),
             tags=_without_reserved_keys(request.tags),
         )
         response = self._stream_summary(cluster, stream) | _STREAM_OPTIONS
@@ -560,7 +560,9 @@ class Operations:
         cluster = self._find(request.identifier, "GetStream", caller, request.stream_identifier)
         stream = _stream(cluster, request.stream_identifier)
         if stream.is_live and cluster.kms_key and await self._key_problem(cluster):  # no node can run to report it
-            stream = replace(stream, state=StreamState("IMPAIRED", "CLUSTER_CMK_INACCESSIBLE"), updated_at=time.time())
+            stream = replace(
+                stream, state=StreamState("IMPAIRED", "CLUSTER_CMK_INACCESSIBLE"), updated_at=trusted_time()
+            )
         response = self._stream_summary(cluster, stream) | _STREAM_OPTIONS | {"tags": stream.tags}
         response["targetDefinition"] = {"kinesis": {"streamArn": stream.target_arn, "roleArn": stream.role_arn}}
         if stream.state.error is not None:

@@ -14,7 +14,6 @@ import logging
 import math
 import shutil
 import socket
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
@@ -32,6 +31,7 @@ from deploy.server.keys.fscrypt import read_wrapped_key, remove_key
 from frontend.wire.auth.access_keys import AccessKeys
 from journal import system
 from journal.errors import BorealError
+from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -98,7 +98,7 @@ async def serve_restore(
     """Serve `restoring`, whose first line has been read. Raise ValueError if that is not a valid `Request`."""
     request = msgspec.json.decode(line, type=Request)
     [account] = [key.account for key in AccessKeys(settings.access_keys_file).all() if key.id == request.key_id]
-    cluster = new_cluster(settings, account, time.time())
+    cluster = new_cluster(settings, account, trusted_time())
     cluster = replace(
         cluster, peer_regions=request.peer_regions, witness_region=request.witness_region, profile=request.profile
     )
@@ -121,7 +121,7 @@ async def serve_restore(
         writer.write(msgspec.json.encode(reply) + b"\n")
         if not await reader.readline():
             return
-        await store.save(replace(cluster, recoverable_since=math.floor(time.time())))
+        await store.save(replace(cluster, recoverable_since=math.floor(trusted_time())))
         logger.info("cluster %s: restored from a backup", cluster.identifier)
         if fleet is not None:
             await fleet.adopt(cluster)

@@ -35,6 +35,7 @@ from deploy.control.service.cloudformation.runner import Runner
 from deploy.control.service.cloudtrail import cloudtrail
 from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.fork_server import ForkServer
+from deploy.control.service.host_clock import HostClock
 from deploy.control.service.isolation import public_environment
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
@@ -63,9 +64,10 @@ from frontend.errors import SqlError
 from frontend.http.connections import HttpConnections
 from frontend.http.lazy_listener import listen
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
-from journal import system
+from journal import process_time, system
 from journal.durable_files import replace_file
 from journal.errors import BorealError
+from journal.runtime.host import SystemClock
 
 logger = logging.getLogger(__name__)
 
@@ -76,6 +78,7 @@ class Fleet(Adopter, Protocol):
     """A host's part in a fleet (`deploy.control.fleet.host`). It calls `on_certificates` for new regions or CAs."""
 
     calls: Calls
+    clock: HostClock
     tables: Tables
     records: Records
     guard: Callable[[AwsService], AwsService]
@@ -175,13 +178,16 @@ async def _serve(
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
+        clock = fleet.clock if fleet else HostClock(settings.directory, SystemClock())
+        clock.adjust()
+        closing.enter_context(process_time.adopt(clock))
         tables = fleet.tables if fleet else LocalTables(settings.directory)
         metering = fleet.metering if fleet else Metering(settings, store, supervisor, lifecycle, tables)
         closing.push_async_callback(metering.ledger.close)
         monitor = fleet.monitor if fleet else Monitor(store, supervisor, maintenance)
         operations = Operations(settings, store, lifecycle)
         calls = fleet.calls if fleet else SingleHost(settings, store, operations, supervisor, monitor)
-        operator = Administration(settings.directory, store, tables, metering, (fleet or operations).override)
+        operator = Administration(settings.directory, store, tables, metering, (fleet or operations).override, clock)
         destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
         router = Router(settings, destinations, ServerCertificates(settings, files))
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
@@ -192,6 +198,7 @@ async def _serve(
             await router.run(pg_sockets)
 
         tasks = [spawn(route()), spawn(stop.wait()), spawn(metering.run()), spawn(metering.ledger.run())]
+        tasks.append(spawn(clock.run()))
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)

@@ -9,7 +9,6 @@ import asyncio
 import functools
 import json
 import logging
-import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -22,6 +21,7 @@ from deploy.control.service.streams import Credentials, Grant, GrantWanted, Stre
 from deploy.control.service.supervisor import Supervisor
 from frontend.errors import SqlError
 from journal.errors import BorealError
+from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -161,5 +161,5 @@ def _assume_role(stream: Stream, cluster_arn: str) -> Credentials | StreamError:
         elif error.response["ResponseMetadata"]["HTTPStatusCode"] == 403:
             return "ROLE_ACCESS_DENIED"
         return "INTERNAL_ERROR"
-    renew_at = time.time() + SESSION_SECONDS / 2
+    renew_at = trusted_time() + SESSION_SECONDS / 2
     return Credentials(url, given["AccessKeyId"], given["SecretAccessKey"], given["SessionToken"], renew_at)

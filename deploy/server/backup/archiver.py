@@ -26,6 +26,7 @@ from deploy.server.backup.threads import PacedThread
 from deploy.server.config import Config
 from deploy.server.keys.directory import kms_key_of
 from journal.errors import BorealError
+from journal.process_time import expiry_time, trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -80,7 +81,7 @@ class BaseKeeper:
             writer = BackupWriter(other.target, other.directory)  # which refuses the archive of another database
             if self._is_expiry_due:  # first, because the archive may be full
                 self._expire_at = time.monotonic() + EXPIRE_SECONDS
-                expire(other.target, round((time.time() - self._keep_days * DAY_SECONDS) * 1e6))
+                expire(other.target, round((expiry_time() - self._keep_days * DAY_SECONDS) * 1e6))
                 writer.refresh()
             writer.base_after_ns, self.progress = other.base_after_ns, "taking a base snapshot"
             writer.take_due_base(count_range)
@@ -105,7 +106,7 @@ class Archiver:
     def __init__(
         self, config: Config, position: Callable[[], int], is_uploader: Callable[[], bool], *, is_hosted: bool = False
     ) -> None:
-        self.state = ArchiveState(current_at=time.time())
+        self.state = ArchiveState(current_at=trusted_time())
         self._config = config
         self._directory = Path(config.node.data_directory)
         self._may_be_private = is_hosted or "://" not in config.archive.archive
@@ -141,7 +142,7 @@ class Archiver:
     def lag_seconds(self) -> float:
         """Return the age of the oldest commit that the archive is not known to have."""
         is_behind = (position := self.held_after) is not None and position < self._position()
-        return max(time.time() - self.state.current_at, 0.0) if is_behind else 0.0
+        return max(trusted_time() - self.state.current_at, 0.0) if is_behind else 0.0
 
     def address_for(self, position: int) -> str:
         """Return the archive's address if the tables can be rebuilt from it at `position` or later, or else ""."""
@@ -183,7 +184,7 @@ class Archiver:
                 self._finishing.wait(2 * UPLOAD_SECONDS)
 
     def _step(self, is_last: bool) -> None:
-        now, position, is_passive = time.time(), self._position(), not self._is_uploader()
+        now, position, is_passive = trusted_time(), self._position(), not self._is_uploader()
         writer = self._writer
         is_busy = position > self.state.position or (writer is not None and writer.has_written)
         if writer is None or writer.is_passive != is_passive:

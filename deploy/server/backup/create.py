@@ -43,6 +43,7 @@ from deploy.server.backup.listing import (
     EVENTS,
     MARK,
     RANGES,
+    TIMES,
     Base,
     Segment,
     base_folder,
@@ -63,6 +64,7 @@ from deploy.server.backup.range_copies import copy_range, locate, scratch_direct
 from deploy.server.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.server.backup.target import BackupError, Item, Missing, OtherHistory, OtherRecipients, Removed, Unreachable
 from deploy.server.backup.threads import paced
+from deploy.server.data.wrong_times import load_wrong_times
 from deploy.server.keys.directory import kms_key_of
 from journal.errors import CorruptData
 from journal.log.event_records import bodies_of
@@ -129,6 +131,7 @@ class BackupWriter:
         self._confirmed: Segment | None = None
         self._is_partial = False
         self._gaps: list[tuple[int, int]] = []
+        self._wrong_times: list[tuple[int, int]] = []
         self.target = target
         self.directory = directory
         self._reader = JournalReader(directory)
@@ -231,6 +234,7 @@ class BackupWriter:
             self.refresh()
         count = 0
         place = self._begin()
+        self._put_wrong_times()
         while place is not None and (found := next_segment(self._reader, place)) is not None:
             segment, end = found
             self._put(segment, place, end)
@@ -243,6 +247,14 @@ class BackupWriter:
         if place is not None:
             self.fill_gaps()
         return count
+
+    def _put_wrong_times(self) -> None:
+        """Add the periods with wrong timestamps that the target lacks, so that a restore refuses a time in them."""
+        if (periods := load_wrong_times(self.directory)) != self._wrong_times:
+            listed = read_listing(self.target.items(TIMES)).wrong_times
+            for first_us, last_us in set(periods) - set(listed):
+                self.target.put(f"{TIMES}/{first_us:016d}-{last_us:016d}", [])
+            self._wrong_times = periods
 
     def fill_gaps(self) -> None:
         """Write again the events that the target has lost between two segments, if the journal still has them.

@@ -6,9 +6,10 @@
     bases/POSITION-TIME-BEGUN/manifest-BYTES        a base snapshot: the manifest of all tables at POSITION
     ranges/BEGUN-PART/manifest-BYTES                one part of a base snapshot by range
     ranges/BEGUN/OLDEST-POSITION-TIME-COUNT         the list of those parts, at positions from OLDEST to POSITION
+    times/AFTER-THROUGH                             a period with wrong commit timestamps; it has no contents
 
-These names end with a checksum (`EncryptingTarget.put_checked`). Objects of format 1 have no checksum, BYTES, COUNT or
-compression, and their files are next to each manifest. One backup may have both formats.
+The other names end with a checksum (`EncryptingTarget.put_checked`). Objects of format 1 have no checksum, BYTES, COUNT
+or compression, and their files are next to each manifest. One backup may have both formats.
 
 TIME is the commit timestamp of the last event. BEFORE and AFTER are the shortened hash chain values before the first
 event and after the last. A name thus determines a segment's contents, two objects with the same name are identical, and
@@ -34,6 +35,7 @@ EVENTS = "events"
 BASES = "bases"
 RANGES = "ranges"
 FILES = "files"
+TIMES = "times"
 MANIFEST = "manifest"
 COMPRESSED = ".zst"
 _HASH_DIGITS = 16
@@ -97,12 +99,14 @@ class Listing(NamedTuple):
     Attributes:
         remains: Objects of incomplete base snapshots, which are still being written or were interrupted.
         files: The files that manifests share.
+        wrong_times: The periods whose commit timestamps are wrong (`storage.wrong_times`).
     """
 
     segments: list[Segment]
     bases: list[Base]
     remains: list[Item] = []
     files: list[Item] = []
+    wrong_times: list[tuple[int, int]] = []
 
 
 def short_hash(value: bytes) -> str:
@@ -144,13 +148,15 @@ def begun_ns(name: str) -> int:
 
 def read_listing(items: Iterable[Item]) -> Listing:
     """Classify objects by name into segments and base snapshots, ignoring unrelated objects."""
-    segments, shared = [], []
+    segments, shared, wrong_times = [], [], []
     files: dict[str, list[Item]] = {}
     for item in paced(items):
         kind, _, rest = item.name.partition("/")
         if kind == EVENTS and (parts := _SEGMENT.fullmatch(stem_of(rest))):
             first, last, commit_ts, size = map(int, (*parts.group(1, 2, 3), parts[6] or item.byte_count))
             segments.append(Segment(first, last, commit_ts, parts[4], parts[5], item.name, size))
+        elif kind == TIMES and (parts := re.fullmatch(r"(\d+)-(\d+)", rest)):
+            wrong_times.append((int(parts[1]), int(parts[2])))
         elif kind == FILES:
             shared.append(item)
         elif kind in (BASES, RANGES):
@@ -163,7 +169,7 @@ def read_listing(items: Iterable[Item]) -> Listing:
             remains += found
         else:
             bases.append(base)
-    return Listing(sorted(segments), sorted(bases), remains, shared)
+    return Listing(sorted(segments), sorted(bases), remains, shared, wrong_times)
 
 
 def _base_in(folder: str, items: list[Item]) -> Base | None:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from deploy.server.backup.listing import Base, Listing, Segment, chain_to, exact_time
 from deploy.server.backup.target import BackupError, Unreachable
+from storage.wrong_times import objection_to
 
 
 class RestorePoint(NamedTuple):
@@ -66,6 +67,11 @@ def plan(
     segments = listing.segments
     if not segments:
         raise BackupError("the backup holds no events")
+    if doubt := objection_to(restore_point.commit_ts, listing.wrong_times):
+        raise Unreachable(
+            f"cannot tell which transactions had committed at {exact_time(restore_point.commit_ts)}. {doubt} Use a "
+            "position instead of a time: `boreal data restore --at POSITION`"
+        )
     newest = max(segments, key=lambda segment: segment.last)
     if restore_point.position < 1 << 62 and restore_point.position > newest.last:
         raise BackupError(f"the backup ends at position {newest.last}, at {exact_time(newest.commit_ts)}")

@@ -30,6 +30,8 @@ from deploy.server.backup.prefetch import prefetch_objects, read_base
 from deploy.server.backup.segments import verified_bodies
 from deploy.server.backup.target import BackupError, Missing
 from journal.errors import CorruptData
+from journal.process_time import expiry_time
+from journal.trusted_time import EXPIRY_WAIT_US_MAX
 
 REMAINS_SECONDS = 24 * 3600.0
 """A base snapshot that has no manifest this long after it, or its newest part, was begun is considered abandoned."""
@@ -160,8 +162,18 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
     _remove_remains(target, listing)
     removed = _remove_older(target, listing, keep_us)
     newest_ns = max([begun_ns(base.manifest) for base in listing.bases], default=0)
-    remove_unused(target, min(newest_ns, time.time_ns() - round(GRACE_SECONDS * 1e9)))
+    remove_unused(target, min(newest_ns, round((expiry_time() - GRACE_SECONDS) * 1e9)))
     return removed
+
+
+def reached_us(listing: Listing) -> int:
+    """Return a time (µs) that has passed according to a backup, for a command that has only its own host's clock."""
+    timestamps = [each.commit_ts for each in listing.segments] + [each.commit_ts for each in listing.bases]
+    newest_us = max(timestamps, default=0)
+    for first_us, last_us in sorted(listing.wrong_times, reverse=True):
+        if first_us < newest_us <= last_us + EXPIRY_WAIT_US_MAX:
+            newest_us = first_us
+    return newest_us
 
 
 def _remove_older(target: EncryptingTarget, listing: Listing, keep_us: int) -> tuple[list[Base], list[Segment]]:
@@ -233,6 +245,6 @@ def _is_complete(base: Base, segments: list[Segment]) -> bool:
 
 def _remove_remains(target: EncryptingTarget, listing: Listing) -> None:
     """Delete the files of abandoned base snapshots."""
-    old_ns = time.time_ns() - round(REMAINS_SECONDS * 1e9)
+    old_ns = round((expiry_time() - REMAINS_SECONDS) * 1e9)
     growing = {group_of(item.name) for item in listing.remains if begun_ns(item.name) >= old_ns}
     target.remove([item.name for item in listing.remains if group_of(item.name) not in growing])

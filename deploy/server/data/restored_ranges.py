@@ -13,7 +13,13 @@ import msgspec
 from journal.event import Write, WriteKind
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
-from storage.encoding.messages import ERASURE_KEY, LOCKS_STORAGE_ID, PRESENCE_STORAGE_ID, RANGES_STORAGE_ID
+from storage.encoding.messages import (
+    ERASURE_KEY,
+    LOCKS_STORAGE_ID,
+    PRESENCE_STORAGE_ID,
+    RANGES_STORAGE_ID,
+    WRONG_TIMES_KEY,
+)
 from storage.ranges.range_map import NODE_PREFIX, RANGE_PREFIX, KeyRange, RangeReplica, StorageNodeRecord
 from storage.store import all_pairs
 from storage.view import StorageView
@@ -36,6 +42,7 @@ def map_writes(view: StorageView, holders: Mapping[Bounds, str]) -> list[Write]:
         rows |= dict.fromkeys(_stored_keys(view, PRESENCE_STORAGE_ID), b"")
         rows |= dict.fromkeys(_stored_keys(view, LOCKS_STORAGE_ID), b"")  # no session of the old cluster is here
         rows.pop(ERASURE_KEY, None)  # the backup may have the history that was erased
+        rows.pop(WRONG_TIMES_KEY, None)
     return [(key, value, int(WriteKind.UPDATE if value else WriteKind.DELETE)) for key, value in sorted(rows.items())]
 
 

@@ -58,7 +58,6 @@ RETRY_SECONDS = 60.0
 OVERDUE_SHARE = 0.1
 OVERDUE_US_MIN = 60_000_000
 """The log is cut when its oldest event exceeds the age limit by this share, and by at least this time."""
-SKEW_US_MAX = 60_000_000
 DISK_SHARE = 0.5
 SLOTS_FILL_MAX = 1.5
 """Slots, and with an archive also storage nodes, may hold the journal up to this multiple of the disk's limit."""
@@ -227,26 +226,14 @@ class Retention:
         self._oldest = (0, 0)
         self._retry_at = 0.0
         self._sealed = (0, 0)  # the Raft segment before which all are to be deleted, and the position at that time
-        self._started_us = replica.clock.present_us - self._monotonic_us()
-        self._offset_us = replica.frontier.commit_ts - self._monotonic_us()
-
-    def _monotonic_us(self) -> int:
-        return int(self._replica.environment.clock.monotonic() * 1e6)
 
     def now_us(self) -> int:
-        """Return the time by which history expires: the clock's, without steps forward that no commit has confirmed.
+        """Return the time by which history is given up when the disk is short, and the conflict window ends."""
+        return self._replica.clock.trusted_us()
 
-        The clock's time at startup counts once a majority of the voters has about the same.
-        """
-        replica, monotonic_us = self._replica, self._monotonic_us()
-        self._offset_us = max(self._offset_us, replica.frontier.commit_ts - monotonic_us)
-        if self._offset_us < self._started_us:
-            voters = replica.membership.configuration.voters
-            offsets = [replica.reads.clock_watch.offset(name) for name in voters]
-            agreeing = sum([each is not None and abs(each.offset_us) < SKEW_US_MAX for each in offsets])
-            if replica.membership.is_alone or 2 * (agreeing + (replica.name in voters)) > len(voters):
-                self._offset_us = self._started_us
-        return min(replica.clock.present_us, monotonic_us + self._offset_us)
+    def expiry_us(self) -> int:
+        """Return the time by which history expires for its age (`journal.trusted_time`)."""
+        return self._replica.clock.expiry_us()
 
     @property
     def kept(self) -> RetainedEvents:
@@ -384,7 +371,7 @@ class Retention:
     async def _cut_overdue(self) -> None:
         """Enforce the age limit on events whose segment fills too slowly."""
         age_us = max(self._age_us, self._keeper.kept_us)
-        before_us = self.now_us() - age_us
+        before_us = self.expiry_us() - age_us
         if self._age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
             self._held_by = await self._cut(before_us)
             if not self._held_by:
@@ -544,7 +531,7 @@ class Retention:
 
     def _choose(self) -> tuple[RetentionPoint | None, str]:
         log, limits = self._log, self._limits._replace(age_us=self._age_us)
-        return choose(limits, self.now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
+        return choose(limits, self.expiry_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
 
     def _storage_holds(self) -> list[RetentionHold]:
         return [] if self._view is None or self._map is None else storage_holds(self._view, self._map.current())
@@ -573,7 +560,7 @@ class Retention:
         try:
             horizon = 0
             if self._view_retention_us:
-                horizon = min(beginning.commit_ts + 1, max(self.now_us() - self._view_retention_us, view.horizon))
+                horizon = min(beginning.commit_ts + 1, max(self.expiry_us() - self._view_retention_us, view.horizon))
             if base.frontier.position < self._log.first_position - 1:
                 raise CorruptData(
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "

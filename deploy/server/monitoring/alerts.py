@@ -18,6 +18,7 @@ from deploy.server.monitoring.diagnostics import (
     DISK_MS_MAX,
     DISK_TREND_SECONDS_MIN,
     ENTRIES_BEHIND_MAX,
+    EXPIRY_LAG_SECONDS_MAX,
 )
 
 COMMIT_SECONDS_MAX = 1.0
@@ -164,6 +165,20 @@ ALERTS = (
         "Clock skew on {{ $labels.instance }} exceeds its error bound. Check its time synchronization.",
     ),
     Alert(
+        "BorealClockDisagrees",
+        "boreal_clock_ahead_seconds != 0",
+        "10s",
+        "warning",
+        "The clock of {{ $labels.instance }} is {{ $value }} seconds ahead of the journal's time. Correct it.",
+    ),
+    Alert(
+        "BorealTimeJumped",
+        f"boreal_clock_expiry_lag_seconds > {EXPIRY_LAG_SECONDS_MAX}",
+        "10s",
+        "warning",
+        "The time on {{ $labels.instance }} has jumped ahead. If it is wrong, correct it before history expires.",
+    ),
+    Alert(
         "BorealCertificateEnds",
         f"boreal_certificate_expires_timestamp_seconds - time() < {CERTIFICATE_DAYS_MIN * DAY_SECONDS}",
         "1h",
@@ -237,6 +252,13 @@ ALERTS = (
         "1m",
         "critical",
         "The fleet cannot reach host {{ $labels.host }} in {{ $labels.region }}. Start it, or drain it.",
+    ),
+    Alert(
+        "BorealHostClockDisagrees",
+        "max by (job, host) (abs(boreal_host_clock_ahead_seconds)) > 0",
+        "10s",
+        "warning",
+        "The clock of host {{ $labels.host }} is {{ $value }} seconds off the fleet's time. Correct it.",
     ),
     Alert(
         "BorealClustersUnavailable",

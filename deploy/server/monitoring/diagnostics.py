@@ -17,12 +17,15 @@ from journal.errors import HistoryDiffers
 if TYPE_CHECKING:
     from deploy.server.monitoring.status import NodeStatus
     from journal.runtime.report import ClusterStatus, MemberStatus
+    from journal.trusted_time import ClockReport
     from storage.ranges.reports import Overview
 
 DISK_MS_MAX = 25
 """fsync latency above this is noticeable in every COMMIT. Good disks take less than 1 ms."""
 ENTRIES_BEHIND_MAX = 5000
 CLOCK_OFFSET_MS_MAX = 100
+EXPIRY_LAG_SECONDS_MAX = 86_400
+"""A host that has been off for a night is no reason for a warning."""
 CERTIFICATE_DAYS_MIN = 30
 REFUSED_PER_MINUTE_MAX = 60
 DISK_FULL_SECONDS_MIN = 6 * 3600
@@ -62,11 +65,14 @@ def problems_of(
         yield from _of_connections(status.cluster, status.name)
     if status.disk_ms > DISK_MS_MAX:
         yield _of_disk("", status.disk_ms, status.name, status.cluster)
+    if status.clock.host_ahead_us:
+        yield _of_clock(f"this host ({status.name})", status.clock.host_ahead_us)
+    yield from time_problems(status.clock)
     if status.cluster is not None:
         for member in status.cluster.members:
             if member.name != status.name and member.connected:
-                yield from _of_member(member, status.cluster)
-        if status.cluster.clock_distrusted:
+                yield from _of_member(member, status.cluster, has_wrong_clock=status.clock.host_ahead_us != 0)
+        if status.cluster.clock_distrusted and not status.clock.host_ahead_us:
             yield (
                 "This host's clock differs from the other members' clocks by more than its error bound. Check its time "
                 "synchronization (chronyc tracking)."
@@ -173,6 +179,39 @@ def duration_text(seconds: float) -> str:
     )
 
 
+def offset_text(ahead_us: int) -> str:
+    """Format a clock's offset from something that the caller names next, such as "3 hours ahead of"."""
+    return f"{duration_text(max(abs(ahead_us) / 1e6, 1))} {'ahead of' if ahead_us > 0 else 'behind'}"
+
+
+def _of_clock(whose: str, ahead_us: int) -> str:
+    return (
+        f"The clock of {whose} is {offset_text(ahead_us)} the journal's time, and is not used for commit timestamps or "
+        "retention. Check its time synchronization (chronyc tracking)."
+    )
+
+
+def time_problems(clock: ClockReport) -> Iterator[str]:
+    """Yield a message for each doubt about the trusted time itself."""
+    if clock.step_us:
+        yield (
+            f"The time of day has stepped, and is {offset_text(clock.step_us)} the time that has elapsed. It is "
+            f"accepted in {duration_text(clock.step_wait_us / 1e6)}. If it is wrong, correct it before then."
+        )
+    if clock.is_guess:
+        yield "No majority of the voters' clocks agrees, so commit timestamps may be wrong. Synchronize the clocks."
+    if clock.expiry_lag_us > EXPIRY_LAG_SECONDS_MAX * 1e6:
+        yield (
+            f"The time has jumped ahead by {duration_text(clock.expiry_lag_us / 1e6)}. History and backups expire by "
+            "the new time after an hour. If it is wrong, correct it before then."
+        )
+    if clock.journal_ahead_us:
+        yield (
+            f"Commit timestamps are {offset_text(clock.journal_ahead_us)} the time of day, because a clock has been "
+            "wrong. Until it has caught up, look up recent history by position."
+        )
+
+
 def _of_disk(whose: str, disk_ms: float, name: str, cluster: ClusterStatus | None) -> str:
     if cluster is None:
         harmed = "Every COMMIT waits for an fsync."
@@ -213,7 +252,8 @@ def _of_connections(cluster: ClusterStatus, own_name: str) -> Iterator[str]:
         )
 
 
-def _of_member(member: MemberStatus, cluster: ClusterStatus) -> Iterator[str]:
+def _of_member(member: MemberStatus, cluster: ClusterStatus, *, has_wrong_clock: bool) -> Iterator[str]:
+    """Yield the problems of another member. If this host `has_wrong_clock`, offsets from it say nothing."""
     if member.disk_ms is not None and member.disk_ms > DISK_MS_MAX:
         yield _of_disk(f" of {member.name}", member.disk_ms, member.name, cluster)
     if member.entries_behind is not None and member.entries_behind > ENTRIES_BEHIND_MAX:
@@ -221,7 +261,9 @@ def _of_member(member: MemberStatus, cluster: ClusterStatus) -> Iterator[str]:
             f"{member.name} is {member.entries_behind:,} journal entries behind the leader. Check its disk and its "
             "network link to the leader."
         )
-    if member.clock_offset_us is not None and abs(member.clock_offset_us) > CLOCK_OFFSET_MS_MAX * 1000:
+    if member.clock_ahead_us:
+        yield _of_clock(f"{member.name} ({member.host})", member.clock_ahead_us)
+    elif not has_wrong_clock and member.clock_offset_us and abs(member.clock_offset_us) > CLOCK_OFFSET_MS_MAX * 1000:
         side = "ahead of" if member.clock_offset_us > 0 else "behind"
         yield (
             f"The clock of {member.name} is {abs(member.clock_offset_us) / 1000:.0f} ms {side} this host's. Check time "

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from frontend.services.usage import Totals
     from journal.runtime.replica import Replica
     from journal.runtime.report import MemberStatus
+    from journal.trusted_time import ClockReport
     from storage.ranges.placer import Placer
     from storage.ranges.remote_store import RemoteStore
     from storage.ranges.reports import NodeOverview
@@ -78,6 +79,9 @@ class JournalPart(Protocol):
     @property
     def range_views(self) -> Sequence[StorageView] | None:
         """Return the views of a storage node's replicas, or None on any other node."""
+
+    def clock_report(self) -> ClockReport:
+        """Return what is wrong with this host's clock."""
 
 
 class Memory(Protocol):
@@ -574,6 +578,16 @@ METRICS: tuple[Metric, ...] = (
         "boreal_clock_distrusted",
         "1 if comparison with the other members' clocks shows that this host's clock skew exceeds its error bound.",
         _replicated(lambda replica: replica.reads.clock_watch.distrusted),
+    ),
+    gauge(
+        "boreal_clock_ahead_seconds",
+        "How far this host's clock is ahead of the journal's time, or behind if negative. 0 if they agree.",
+        lambda node: node.journal.clock_report().host_ahead_us / 1e6,
+    ),
+    gauge(
+        "boreal_clock_expiry_lag_seconds",
+        "How far the time by which history expires is held back, because the time of day has jumped ahead.",
+        _replicated(lambda replica: replica.clock.report().expiry_lag_us / 1e6),
     ),
     gauge(
         "boreal_member_connected",

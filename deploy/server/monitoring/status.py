@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from journal.runtime.report import ClusterStatus, MemberStatus
+from journal.trusted_time import ClockReport
 from storage.ranges.reports import Overview
 
 if TYPE_CHECKING:
@@ -55,6 +56,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
         ranges_unreadable: The number of ranges of which a gateway reaches no serving replica.
         replicas, replica_bytes: The number and size of a storage node's range replicas.
+        clock: What is wrong with this host's clock or with the journal's time.
         problems: Messages about conditions that need an operator's attention.
         storage: The key ranges and the storage nodes, if the cluster has any.
         member_cluster: For a gateway or a storage node, the `cluster` of its `member`. None if that does not answer.
@@ -107,6 +109,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     ranges_unreadable: int | None = None
     replicas: int | None = None
     replica_bytes: int | None = None
+    clock: ClockReport = ClockReport()
     problems: list[str] = []
     cluster: ClusterStatus | None = None
     storage: Overview | None = None
@@ -179,6 +182,7 @@ _LABELS = {
 }
 """Labels for the fields whose JSON names do not explain themselves."""
 _NOT_LISTED = (
+    "clock",
     "cluster",
     "problems",
     "storage",

@@ -23,12 +23,13 @@ from deploy.server.config import OWNER_VERIFIER_NAME, AccessSettings, Config, Co
 from deploy.server.node.context import NodeContext
 from frontend.access.memberships import roles_of
 from frontend.evaluation.system_information import PasswordUse
-from frontend.session.state.clock import postgres_now
+from frontend.session.state.clock import POSTGRES_EPOCH_US
 from frontend.session.state.identity import password_expired
 from frontend.settings.settings import TOKENS_VALID_FROM
 from frontend.wire.auth.admission import ALWAYS_IAM, ALWAYS_SCRAM, LOOPBACK_TRUST, OWNER_ROLE, AuthConfig, IamVerifier
 from frontend.wire.auth.hba import FILE_BYTES_MAX, AccessRule, FaultyLine, NameMapping, parse_mappings, parse_rules
 from frontend.wire.handover import PeerEndpoint
+from journal.process_time import trusted_time
 from storage.view import StorageView
 
 log = logging.getLogger(__name__)
@@ -46,7 +47,7 @@ class CatalogRoles:
     def verifier(self, role: str) -> str | None:
         """Return the role's password verifier, or None if the role cannot log in with a password."""
         found = self._view.catalogs.first.role(role)
-        if found is None or not found.login or password_expired(found, postgres_now()):
+        if found is None or not found.login or password_expired(found, _trusted_now()):
             return None
         return self.managed_verifier(role) or found.password
 
@@ -79,7 +80,7 @@ class CatalogRoles:
         """
         catalog = self._view.catalogs.first
         found, where = catalog.role(role), catalog.database_named(database)
-        if found is None or not found.login or password_expired(found, postgres_now()):
+        if found is None or not found.login or password_expired(found, _trusted_now()):
             return math.inf
         sources = [found.settings, catalog.database.default_settings]  # ALTER ROLE ALL stores in the first database
         if where is not None:
@@ -216,3 +217,8 @@ def _require_valid(source: str, entries: Sequence[Entry | FaultyLine]) -> list[E
             raise ConfigError(f"{source}: {place}{entry.error}")
         found.append(entry)
     return found
+
+
+def _trusted_now() -> int:
+    """Return the trusted time in microseconds since 2000-01-01 UTC, so that a wrong clock revives no password."""
+    return round(trusted_time() * 1e6) - POSTGRES_EPOCH_US

@@ -22,6 +22,7 @@ from journal.raft.listener import PeerListener
 from journal.remote.client import JournalClient
 from journal.remote.messages import TRANSACTION_ID
 from journal.runtime.report import ClusterStatus
+from journal.trusted_time import TrustedClock
 from storage.ranges.read_requests import OVERVIEW
 from storage.ranges.reports import Overview
 from storage.ranges.system_view import fetch_system_keys
@@ -115,7 +116,12 @@ class Client(JournalPart):
     async def horizon(self) -> int:
         """Return the commit timestamp (µs) from which the view must keep history, or 0 to keep all."""
         retention_us = self.context.retention_us
-        return min(self.client.now_us() - retention_us, await self.needed_us()) if retention_us else 0
+        return min(self.client.expiry_us() - retention_us, await self.needed_us()) if retention_us else 0
+
+    @property
+    def clock(self) -> TrustedClock:
+        """Return the clock that follows the member's."""
+        return self.client.clock
 
     @property
     def position(self) -> int:
@@ -130,7 +136,7 @@ class Client(JournalPart):
     @property
     def lag_seconds(self) -> float:
         """Return the age of the latest instant up to which this node is known to have every commit."""
-        return max(self.context.environment.clock.wall_us() - self.client.now_us(), 0) / 1e6
+        return max(self.clock.trusted_us() - self.client.now_us(), 0) / 1e6
 
     async def fetch_ranges(self) -> Overview | None:
         """Return the key ranges and the state of the storage nodes, or None if no member answers."""

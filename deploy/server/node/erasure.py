@@ -45,6 +45,7 @@ from journal.errors import CorruptData
 from storage.erasure import RETRY_SECONDS, erase_view, erased_us
 from storage.ranges.range_map import RangeMap
 from storage.view import StorageView
+from storage.wrong_times import objection_to, read_wrong_times
 
 if TYPE_CHECKING:
     from deploy.server.node.sql_part import SqlPart
@@ -240,7 +241,7 @@ async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
     """Commit a request unless one for that or a later time exists, and return the state of all nodes.
 
     Raises:
-        ControlError: The time is in the future, or there is no quorum.
+        ControlError: The time is in the future or among wrong timestamps, or there is no quorum.
     """
     replica, view, slots = member.replica, member.view, member.slot_retention
     assert view is not None
@@ -251,6 +252,9 @@ async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
     wanted_us = replica.clock.now_us() if order.before_us == "now" else order.before_us
     if wanted_us > replica.clock.present_us:
         raise ControlError("the time is in the future; use `now` or an earlier time")
+    periods = [*read_wrong_times(view), *replica.clock.doubtful_periods()]
+    if order.before_us != "now" and (doubt := objection_to(wanted_us, periods)):
+        raise ControlError(f"cannot tell which history precedes that time; use `now` or another time. {doubt}")
     if wanted_us > requested_us(view):
         verdict = await member.commit(request_writes(view, wanted_us, names))
         if not verdict.committed:

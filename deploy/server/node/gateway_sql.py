@@ -120,7 +120,7 @@ class GatewaySql(SqlPart):
             view=view,
             remote=part.remote,
             journal=JournalAdapter(client),
-            history=HistoryAdapter(part.log, client.closed_now_us),
+            history=HistoryAdapter(part.log, client.closed_now_us, client.doubtful_periods, client.clock.ahead_us),
             next_transaction_id=lease.ids.next,
             several_ids=lease.ids.several,
             node_id=lease.number,

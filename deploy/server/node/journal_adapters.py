@@ -91,9 +91,17 @@ def with_archive(log: ReadableLog, view: StorageView, config: Config) -> Readabl
 class HistoryAdapter:
     """Implementation of `frontend.services.backend.History` on a local or remote event log."""
 
-    def __init__(self, log: ReadableLog, closed_us: Callable[[], int | None]) -> None:
+    def __init__(
+        self,
+        log: ReadableLog,
+        closed_us: Callable[[], int | None],
+        doubtful_periods: Callable[[], list[tuple[int, int]]],
+        host_ahead_us: Callable[[], int],
+    ) -> None:
         self._log = log
         self.closed_us = closed_us
+        self.doubtful_periods = doubtful_periods
+        self.host_ahead_us = host_ahead_us
 
     def commit_ts(self, position: int) -> int | None:
         """Return the commit timestamp of the event at `position`, or None if the event log does not have it."""

@@ -16,6 +16,7 @@ from deploy.server.node.readiness import Readiness
 from journal.channel import Kind
 from journal.errors import NodeFatal
 from journal.runtime.report import ClusterStatus
+from journal.trusted_time import ClockReport, TrustedClock
 from storage.maintenance import maintain
 from storage.store import NEWEST
 
@@ -120,8 +121,16 @@ class JournalPart(ABC):
 
     def maintain_view(self, view: StorageView) -> None:
         """Start archiving and collecting the view's old row versions."""
-        wall_us = self.context.environment.clock.wall_us
-        self.context.spawn(maintain(view, self.lifetime, wall_us, self.oldest_snapshot, self.horizon))
+        self.context.spawn(maintain(view, self.lifetime, self.clock.trusted_us, self.oldest_snapshot, self.horizon))
+
+    @property
+    @abstractmethod
+    def clock(self) -> TrustedClock:
+        """Return this node's trusted time."""
+
+    def clock_report(self) -> ClockReport:
+        """Return what is wrong with this host's clock."""
+        return ClockReport(host_ahead_us=self.clock.ahead_us())
 
     @property
     @abstractmethod

@@ -25,6 +25,7 @@ from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.retention import Limits, Retention
 from deploy.server.data.space_recovery import SpaceRecovery
 from deploy.server.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
+from deploy.server.data.wrong_times import record_wrong_times
 from deploy.server.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, fills_disk
 from deploy.server.monitoring.status import NodeStatus, utc_text
 from deploy.server.node.context import HOUR_US, naming
@@ -37,6 +38,7 @@ from journal.configuration import Peer
 from journal.event import Proposal, Verdict, Write
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
+from journal.trusted_time import ClockReport, TrustedClock
 from storage.disk_room import DiskRoom
 from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import RangeMap
@@ -183,6 +185,7 @@ class Member(JournalPart):
         if (view := self.view) is not None:
             self.maintain_view(view)
             self.limit_versions(lambda: [view], self.retention.now_us)
+            self.context.spawn(record_wrong_times(self.replica.timekeeper, view, self.commit, self.context.directory))
         if self.endpoint is not None and self.slot_retention is not None:
             self.slot_retention.serve(self.endpoint)
         if self.placer is not None:
@@ -246,7 +249,7 @@ class Member(JournalPart):
 
     async def horizon(self) -> int:
         """Invalidate the slots that lag too far. Return the commit timestamp (µs) from which to keep history, or 0."""
-        slots, now_us, retention_us = self.slot_retention, self.retention.now_us(), self.context.retention_us
+        slots, now_us, retention_us = self.slot_retention, self.retention.expiry_us(), self.context.retention_us
         if slots is None or not retention_us:
             return 0
         slots.invalidate_lagging(now_us)
@@ -290,6 +293,15 @@ class Member(JournalPart):
         verdict: Verdict | None = await result_of(partial(self.replica.members.transfer, None))
         if verdict is not None:
             logger.warning("could not transfer leadership before shutdown: %s", verdict.reason)
+
+    @property
+    def clock(self) -> TrustedClock:
+        """Return the replica's clock."""
+        return self.replica.clock
+
+    def clock_report(self) -> ClockReport:
+        """Return what is wrong with this host's clock or with the journal's time."""
+        return self.clock.report(self.replica.frontier.commit_ts)
 
     @property
     def position(self) -> int:

@@ -35,7 +35,9 @@ class MemberSql(SqlPart):
             view=view,
             remote=None,
             journal=JournalAdapter(replica, retries=bool(config.node.members)),
-            history=HistoryAdapter(replica.events, replica.reads.closed_now_us),
+            history=HistoryAdapter(
+                replica.events, replica.reads.closed_now_us, replica.clock.doubtful_periods, replica.clock.ahead_us
+            ),
             next_transaction_id=ids.next,
             several_ids=ids.several,
             node_id=config.node.node_id,

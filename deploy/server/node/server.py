@@ -89,6 +89,7 @@ from frontend.access.memberships import LoggedIn
 from frontend.http import lazy_listener
 from frontend.wire.auth.admission import Authenticator
 from frontend.wire.tls import ServerTls
+from journal import process_time
 from journal.configuration import split_host
 from journal.environment import Environment, Network
 from journal.errors import BorealError, NodeFatal, stop_log_level
@@ -275,6 +276,7 @@ class Node:
             )
         journal = self.journal = journal_of(context)
         timings = await journal.start()
+        context.closing.enter_context(process_time.adopt(journal.clock))
         journal.lifetime.failed.add_done_callback(self._on_failed)
         if sql_of is not None:
             self.sql = sql_of(journal, has_tls=self._tls is not None)
@@ -575,6 +577,7 @@ class Node:
             kms_key=kms_key_in_use(config),
             versions_begin_at=utc_text(max([view.horizon for view in views], default=0)),
             versions_percent=round(100 * self.journal.versions.fill),
+            clock=self.journal.clock_report(),
         )
         disk = self.disk
         status.disk_room_bytes, status.disk_reserve_bytes = max(disk.measure(), 0), disk.reserve_bytes

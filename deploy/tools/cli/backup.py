@@ -328,11 +328,14 @@ def expire_backup(address: str, days: float) -> None:
     """Delete backup data older than the retention period.
 
     The newest base snapshot from before the retention period is kept, along with everything after it. A table file
-    is deleted when no remaining base snapshot uses it and it is a day old.
+    is deleted when no remaining base snapshot uses it and it is a day old. The period ends at the backup's last commit,
+    so that a clock that is ahead deletes nothing early.
     """
-    from deploy.server.backup.prune import expire
+    from deploy.server.backup.prune import expire, reached_us, read_backup
 
-    bases, segments = expire(open_backup(address), round((time.time() - days * 86_400) * 1e6))
+    target = open_backup(address)
+    end_us = min(time.time_ns() // 1000, reached_us(read_backup(target)))
+    bases, segments = expire(target, end_us - round(days * 86_400e6))
     click.echo(f"removed: {len(segments)} journal segments, {len(bases)} base snapshots")
 
 

@@ -14,6 +14,9 @@ where garbage collection has removed row versions, is rejected with 72000. If a 
 event could still arrive, the statement waits, so that the same AS OF always returns the same rows. A node that cannot
 know this (because it does not order events itself) reads the events that it has.
 
+A time is also rejected with 22023 if commit timestamps are wrong there (`frontend.services.time_lookups`), or if it
+depends on the clock of a host that disagrees with the journal's time.
+
 The argument is an expression without columns, subqueries or volatile functions. Its type determines its meaning:
 
     SYSTEM TIME   timestamptz, timestamp, date                that point in time
@@ -26,6 +29,7 @@ The argument is an expression without columns, subqueries or volatile functions.
 from __future__ import annotations
 
 import copy
+import re
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
@@ -33,6 +37,7 @@ from typing import TYPE_CHECKING, Any, Final
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import SMALL_BYTES_MAX
 from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.services.time_lookups import objection, unknown_time, wrong_clock
 from frontend.session.state.clock import POSTGRES_EPOCH_US, postgres_now
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
@@ -57,6 +62,7 @@ _PARAMETER_TYPES: Final = {"time": oids.TIMESTAMPTZ, "position": oids.INT8}
 _INTEGERS = (oids.INT2, oids.INT4, oids.INT8)
 _CONVERTED = (oids.TIMESTAMP, oids.DATE)
 _STRINGS = (oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN)
+_RELATIVE_WORDS = re.compile("now|today|yesterday|tomorrow", re.IGNORECASE)
 
 
 # ── entering a snapshot ────────────────────────────────────────────────────────────────────────────────────────────
@@ -262,7 +268,8 @@ def resolve_target(
 
     Raises:
         SqlError: 22023 for a future time, NULL or a negative position; 42804 for an argument of the wrong type; 0A000
-            for a subquery or volatile function; any error from evaluating the argument.
+            for a subquery or volatile function; 22023 for a time that cannot be looked up; any error from
+            evaluating the argument.
     """
     value, type_oid = _argument(context, clause, parameters, types)
     if value is None:
@@ -275,7 +282,13 @@ def resolve_target(
             raise SqlError("22023", "AS OF POSITION must not be negative", position=clause.position or None)
         return int(value)
     wanted = _time(context, clause, value, type_oid)
-    if wanted > max(postgres_now() + POSTGRES_EPOCH_US, view.snapshot):
+    history = context.services.backend.history
+    doubt, now_us = wrong_clock(history), postgres_now() + POSTGRES_EPOCH_US - history.host_ahead_us()
+    if not doubt or (wanted <= now_us and not _reads_clock(context, clause, value, type_oid)):
+        doubt = objection(view, history, wanted)
+    if doubt:
+        raise unknown_time(doubt, "AS OF POSITION", clause.position or None)
+    if wanted > max(now_us, view.snapshot):
         raise SqlError(
             "22023",
             "AS OF SYSTEM TIME must not be in the future",
@@ -308,6 +321,22 @@ def _time(context: Context, clause: ast.AsOf, value: Any, type_oid: int) -> int:
     elif type_oid != oids.TIMESTAMPTZ:
         raise _wrong_type(clause)
     return int(value) + POSTGRES_EPOCH_US
+
+
+def _reads_clock(context: Context, clause: ast.AsOf, value: Any, type_oid: int) -> bool:
+    """Check whether a valid AS OF SYSTEM TIME argument with this value may depend on the host's clock."""
+    nodes = list(ast.nodes(clause))
+    if type_oid == oids.INTERVAL or any(isinstance(node, ast.FunctionCall | ast.SqlValue) for node in nodes):
+        return True
+    texts = [value, *[node.value for node in nodes if isinstance(node, ast.Constant)]]
+    if any(isinstance(text, str) and _RELATIVE_WORDS.search(text) for text in texts):
+        return True
+    if type_oid in _STRINGS:
+        try:
+            parse_timestamptz(value, context)
+        except SqlError:
+            return True  # it is an interval
+    return False
 
 
 def _time_of_text(context: Context, clause: ast.AsOf, text: str) -> int:

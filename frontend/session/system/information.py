@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from functools import partial
@@ -34,6 +33,7 @@ from frontend.evaluation.system_information import (
     UsageHour,
 )
 from frontend.services.status_requests import ENDED
+from frontend.services.time_lookups import objection, unknown_time
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
 from frontend.session.state.open_transactions import local_status
@@ -60,6 +60,8 @@ from frontend.types.snapshots import make_snapshot
 from frontend.types.streamed_size import row_limit_bytes
 from journal.event import FIRST_ORDERED_ID
 from journal.log.lookup import author_of, positions_between, some_records
+from journal.process_time import expiry_time
+from journal.trusted_time import FOREVER_US
 from storage.catalog.objects import Sequence, Table, is_temporary
 from storage.encoding import keys
 from storage.encoding.messages import StoredMessage, StoredNotification
@@ -204,6 +206,10 @@ class SessionInformation:
         transaction = client.block.current()
         if transaction.serializable:
             transaction.reads.ranges.append(ALL_TABLES)
+        for time_us in wanted.times:
+            is_bound = -UNIX_EPOCH_MICROSECONDS < time_us < FOREVER_US
+            if is_bound and (doubt := objection(client.services.view, client.services.backend.history, time_us)):
+                raise unknown_time(doubt, "a condition on the column position")
         first, last = self.journal_span(wanted, client.block.settle(transaction.snapshot))
         scan = SchemaChangeScan if is_ddl else JournalScan
         history = scan(client.view, self.journal_records, client.context, wanted, columns)
@@ -535,7 +541,7 @@ class SessionInformation:
     def _slot_rows(self) -> Iterator[SlotRow]:
         counters = node_statistics.slot_counters(self._client)
         services = self._client.services
-        slots, retention, now_us = services.slots, services.slot_retention, time.time_ns() // 1000
+        slots, retention, now_us = services.slots, services.slot_retention, round(expiry_time() * 1e6)
         streaming = {
             client.sender.slot.name: client.sender for client in clients_of(services) if client.sender is not None
         }

@@ -17,7 +17,6 @@ import hmac
 import os
 import re
 import secrets
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import lru_cache
@@ -27,6 +26,7 @@ import msgspec
 
 from journal.durable_files import replace_file
 from journal.errors import BorealError
+from journal.process_time import expiry_time, trusted_time
 
 FILE_NAME = "access-keys.json"
 DEFAULT_ACCOUNT = "000000000000"
@@ -112,11 +112,13 @@ class AccessKey(msgspec.Struct, frozen=True):
     @property
     def can_sign(self) -> bool:
         """Check whether new signatures of this key are valid."""
-        return self.revoked_at is None and (self.session.expires_at > time.time() if self.session else not self.trust)
+        return self.revoked_at is None and (
+            self.session.expires_at > trusted_time() if self.session else not self.trust
+        )
 
     def new_session(self, name: str, seconds: int) -> AccessKey:
         """Return a temporary key of this role for a session name of 2 to 64 ASCII characters."""
-        session = RoleSession(self.id, int(time.time()) + seconds, name)
+        session = RoleSession(self.id, int(trusted_time()) + seconds, name)
         encoded = base64.b32encode(name.encode()).decode().rstrip("=")
         return _derived(self, f"{self.id}_{session.expires_at:09X}{secrets.token_hex(6).upper()}_{encoded}", session)
 
@@ -233,14 +235,14 @@ class AccessKeys:
                 raise AccessKeyError(f"invalid {what}: it must be {description}")
         require_known_actions(actions, AccessKeyError)
         principal = f"arn:aws:iam::{account}:{name if '/' in name else f'user/{name}'}"
-        key = AccessKey(key_id, secret, principal, tuple(actions), int(time.time()), trust=trust)
+        key = AccessKey(key_id, secret, principal, tuple(actions), int(trusted_time()), trust=trust)
         with self._changing() as keys:
             present = keys.setdefault(key_id, key)
             if present != msgspec.structs.replace(key, created_at=present.created_at):
                 raise AccessKeyError(f"access key {key_id} already exists, or existed and was revoked")
             if len(keys) > KEYS_MAX:
                 # Forgetting a temporary key before its expiry would undo its revocation.
-                others = (each for each in keys.values() if not each.session or each.session.expires_at < time.time())
+                others = (each for each in keys.values() if not each.session or each.session.expires_at < expiry_time())
                 revoked = next((each for each in others if each.revoked_at is not None), None)
                 if revoked is None:
                     raise AccessKeyError(f"there are already {KEYS_MAX} access keys; revoke one first")
@@ -262,7 +264,7 @@ class AccessKeys:
             copies = [each for each in keys.values() if (each.principal, each.trust) == (key.principal, key.trust)]
             for each in copies if key.trust and not key.session else [keys.setdefault(key_id, key)]:
                 if each.revoked_at is None:
-                    keys[each.id] = msgspec.structs.replace(each, secret="", revoked_at=int(time.time()))
+                    keys[each.id] = msgspec.structs.replace(each, secret="", revoked_at=int(trusted_time()))
         return keys[key_id]
 
     def merge(self, others: Sequence[AccessKey]) -> None:

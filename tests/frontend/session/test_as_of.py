@@ -699,7 +699,8 @@ class FakeAsOfContext(FakeContext):
         answers = iter(closed_us or [])
         history = SimpleNamespace(commit_ts=lambda position: commit_ts, closed_us=lambda: next(answers, 0))
         view = SimpleNamespace(snapshot=1000, horizon=300, frontier=SimpleNamespace(position=7))
-        view.store = SimpleNamespace(is_remote=False)
+        history.host_ahead_us, history.doubtful_periods = int, list
+        view.store = SimpleNamespace(is_remote=False, get=lambda key, snapshot: None)
         self.services = SimpleNamespace(view=view, backend=SimpleNamespace(history=history, reads=LocalReads()))
         self.services.options = SimpleNamespace(profile=PROFILES["postgres"])
         self.services.workers = SimpleNamespace(worker_side=None)

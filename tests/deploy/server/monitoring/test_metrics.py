@@ -30,6 +30,7 @@ from deploy.server.monitoring.metrics import METRICS, NodeMetrics
 from deploy.server.monitoring.status import fetch_status
 from deploy.server.node.server import Node
 from journal.histogram import Histogram
+from journal.trusted_time import ClockReport
 from tests.deploy.server.monitoring.test_status import REPORT
 
 Samples = dict[tuple[str, tuple[str, ...]], float]
@@ -170,7 +171,12 @@ def test_a_witness_shows_members_and_no_clients() -> None:
     witness: Any = SimpleNamespace(
         services=None,
         journal=SimpleNamespace(
-            view=None, placer=None, lag_seconds=None, range_views=None, versions=SimpleNamespace(fill=0)
+            view=None,
+            placer=None,
+            lag_seconds=None,
+            range_views=None,
+            versions=SimpleNamespace(fill=0),
+            clock_report=ClockReport,
         ),
         archiver=None,
         retention=None,
@@ -181,6 +187,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
         config=Config.of(members=(MemberSetting("n1", "127.0.0.1", 1), MemberSetting("n2", "127.0.0.1", 2))),
         replica=SimpleNamespace(
             report=lambda: REPORT,
+            clock=SimpleNamespace(report=ClockReport),
             driver=SimpleNamespace(disk_seconds=0.001, synchronizations=Histogram()),
             reads=SimpleNamespace(clock_trusted=False, clock_watch=SimpleNamespace(distrusted=False), lag=Histogram()),
         ),
