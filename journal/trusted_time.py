@@ -98,6 +98,13 @@ class _Step(msgspec.Struct, array_like=True, frozen=True):
     since_us: int
 
 
+class _Jump(msgspec.Struct, array_like=True, frozen=True):
+    """A jump of the trusted time, and the time after which timestamps are wrong if it turns out to be a mistake."""
+
+    size_us: int = 0
+    after_us: int = 0
+
+
 class _Saved(msgspec.Struct, array_like=True, frozen=True):
     boot_id: str
     monotonic_us: int
@@ -106,6 +113,7 @@ class _Saved(msgspec.Struct, array_like=True, frozen=True):
     lag_until_us: int
     step: _Step | None
     doubts: list[Period]
+    jump: _Jump
 
 
 def read_offset(clock: WallClock) -> tuple[float, float]:
@@ -151,6 +159,7 @@ class TrustedClock:
         """The latest time that had certainly passed when this process started, or 0 if none is known."""
         self._lag_us = self._lag_until_us = 0
         self._step: _Step | None = None
+        self._jump = _Jump()
         self._file: tuple[Disk, str, str] | None = None
         self._saved: _Saved | None = None
         self._save_at_us = 0
@@ -231,7 +240,7 @@ class TrustedClock:
             self._file = disk, f"{directory}/{FILE_NAME}", boot_id
             saved = self._saved = _load(disk, directory)
         if saved is not None:
-            self.doubts = list(saved.doubts)
+            self.doubts, self._jump = list(saved.doubts), saved.jump
         if saved is not None and saved.boot_id == boot_id and saved.monotonic_us <= now_us:
             self._offset_us, self._step = saved.offset_us, saved.step
             self._lag_us, self._lag_until_us = saved.lag_us, saved.lag_until_us
@@ -287,14 +296,16 @@ class TrustedClock:
         """Follow the majority's time, or begin or continue to wait for it."""
         now_us, step_us = self._monotonic_us(), agreed.offset_us - self._offset_us
         is_near = agreed.agrees_with(self._offset_us, self._error_us)
-        is_first = not self.is_confirmed and now_us + agreed.offset_us >= self._seen_us
+        is_plausible = now_us + agreed.offset_us >= self._seen_us if self._step is None else step_us > 0
+        is_first = is_plausible and not self.is_confirmed
         takes_back_jump = -self._lag_us - TOLERANCE_US <= step_us < 0
 
         if is_near and self.is_confirmed:
             self._offset_us, self._error_us = agreed.offset_us, agreed.error_us
         elif is_near or is_first or takes_back_jump or is_settled:
             # The time of a follower that merely joins its peers has not been in any commit timestamp.
-            if self.is_set and not is_near and (self.is_leader or not is_settled):
+            was_wrong = not is_near or self._step is not None
+            if self.is_set and was_wrong and (self.is_leader or not is_settled):
                 self._doubt(agreed)
             self._move(agreed)
         elif self._step is None or not agreed.agrees_with(self._step.offset_us, agreed.error_us):
@@ -321,14 +332,20 @@ class TrustedClock:
         first_us = (now_us if self._step is None else self._step.since_us) + earlier_us - TOLERANCE_US
         if not self.is_confirmed:
             first_us = min(first_us, self._seen_us)
-        if agreed.offset_us < self._offset_us:  # A commit with a future timestamp may directly follow the one before.
+        step_us, previous = agreed.offset_us - self._offset_us, self._jump
+        undoes_previous = abs(step_us + previous.size_us) <= TOLERANCE_US + abs(previous.size_us) // 100
+        if previous.size_us and (undoes_previous or self._lag_us):  # That jump was wrong too, or has not lasted.
+            first_us = min(first_us, previous.after_us)
+        if step_us < 0:  # A commit with a future timestamp may directly follow the one before.
             first_us = self.commit_before(first_us)
         self.doubts = merged([*self.doubts, (max(first_us, 0), now_us + later_us + TOLERANCE_US)])
 
     def _move(self, target: Reading) -> None:
         """Jump to a time, and keep expiry from moving forward with it."""
         if self.is_set or self._seen_us:
-            self._lag_us = max(self._lag_us + target.offset_us - self._offset_us, 0)
+            step_us = target.offset_us - self._offset_us
+            self._jump = _Jump(step_us, self._monotonic_us() + min(self._offset_us, target.offset_us))
+            self._lag_us = max(self._lag_us + step_us, 0)
             self._lag_until_us = self._monotonic_us() + min(self._lag_us, EXPIRY_WAIT_US_MAX)
         self._offset_us, self._error_us = target.offset_us, target.error_us
 
@@ -337,7 +354,7 @@ class TrustedClock:
         if self._file is None or (now_us := self._monotonic_us()) < self._save_at_us:
             return
         (disk, path, boot_id), old = self._file, self._saved
-        new = _Saved(boot_id, now_us, self._offset_us, self._lag_us, self._lag_until_us, self._step, self.doubts[:])
+        new = _Saved(boot_id, now_us, self._offset_us, self._lag_us, self._lag_until_us, self._step, self.doubts[:], self._jump)
         if old is not None and abs(new.offset_us - old.offset_us) < TOLERANCE_US // 2:
             unchanged = msgspec.structs.replace(old, monotonic_us=now_us, offset_us=new.offset_us)
             if new == unchanged:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import msgspec
 import pytest
 
-from journal.event import Proposal, Write
+from journal.event import Proposal, Verdict, Write
 from journal.raft.messages import ClockAnswer
 from journal.reads import clock_skew
 from journal.runtime.replica import Replica
@@ -75,9 +75,9 @@ class World:
     def propose(self, node: SimulatedNode, replica: Replica, writes: list[Write]) -> None:
         sent_us = self.true_us()
 
-        def decided(verdict: object) -> None:
-            if (commit_ts := getattr(verdict, "commit_ts", 0)) and not writes:
-                self.commits.append(Commit(commit_ts, sent_us, self.true_us()))
+        def decided(verdict: Verdict) -> None:
+            if verdict.committed and not writes:
+                self.commits.append(Commit(verdict.commit_ts, sent_us, self.true_us()))
 
         txid = node.call(replica.transaction_ids.next)
         node.call(replica.propose, Proposal(txid, node.rows.snapshot, writes), decided)
@@ -201,7 +201,8 @@ def alone(step_us: int, lasts: bool, restart: str) -> None:
         refused_count = world.check_lookups()
         if not lasts and restart != "reboot":
             assert refused_count == 0
-        if abs(step_us) < HOUR_US or step_us < 0 or not (lasts or is_like_downtime):
+        has_committed_ahead = step_us > 0 and (lasts or is_like_downtime)
+        if not has_committed_ahead or step_us < (HOUR_US if lasts else 10 * SECOND_US):
             assert world.is_on_time()
         if step_us >= HOUR_US:  # A smaller jump is believed sooner, because it can delete so little.
             assert not world.expires_early
@@ -263,7 +264,7 @@ def test_all_clocks_are_corrected_for_good(voters: int, step_us: int) -> None:
         for node, replica in world.replicas():
             assert objection_to(stepped_us + SECOND_US, world.stored(node))
             assert not objection_to(world.commits[-1].commit_ts, world.stored(node))
-            assert replica.clock.report() == type(replica.clock.report())()
+            assert (replica.clock.report().step_us, replica.clock.ahead_us()) == (0, 0)
 
     simulate(story, voters)
 

@@ -162,8 +162,13 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
     _remove_remains(target, listing)
     removed = _remove_older(target, listing, keep_us)
     newest_ns = max([begun_ns(base.manifest) for base in listing.bases], default=0)
-    remove_unused(target, min(newest_ns, round((expiry_time() - GRACE_SECONDS) * 1e9)))
+    remove_unused(target, min(newest_ns, _ago_ns(GRACE_SECONDS)))
     return removed
+
+
+def _ago_ns(seconds: float) -> int:
+    """Return a past Unix time to compare with `begun_ns`. That is by a host's clock, which may also be behind."""
+    return min(time.time_ns(), round(expiry_time() * 1e9)) - round(seconds * 1e9)
 
 
 def reached_us(listing: Listing) -> int:
@@ -245,6 +250,6 @@ def _is_complete(base: Base, segments: list[Segment]) -> bool:
 
 def _remove_remains(target: EncryptingTarget, listing: Listing) -> None:
     """Delete the files of abandoned base snapshots."""
-    old_ns = round((expiry_time() - REMAINS_SECONDS) * 1e9)
+    old_ns = _ago_ns(REMAINS_SECONDS)
     growing = {group_of(item.name) for item in listing.remains if begun_ns(item.name) >= old_ns}
     target.remove([item.name for item in listing.remains if group_of(item.name) not in growing])
