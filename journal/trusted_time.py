@@ -254,6 +254,12 @@ class TrustedClock:
         if saved is not None and saved.lag_us:  # A reboot does not confirm the jump before it.
             self._lag_us = self._seen_us - (saved_us - saved.lag_us)
 
+    def disbelieve(self, after_us: int) -> None:
+        """Stop taking the journal's timestamps after a time (µs) for evidence, because they are known to be wrong."""
+        if not self.is_confirmed and self._seen_us > after_us:
+            self._seen_us, self._offset_us = after_us, after_us - self._monotonic_us()
+            self._step, self.is_set = None, False
+
     def guess(self, readings: Sequence[Reading]) -> None:
         """Set the time without a majority, for a leader that cannot wait longer. `readings` are the other voters'."""
         offsets = sorted(each.offset_us for each in [self._read_host(), *readings])
@@ -354,7 +360,9 @@ class TrustedClock:
         if self._file is None or (now_us := self._monotonic_us()) < self._save_at_us:
             return
         (disk, path, boot_id), old = self._file, self._saved
-        new = _Saved(boot_id, now_us, self._offset_us, self._lag_us, self._lag_until_us, self._step, self.doubts[:], self._jump)
+        new = _Saved(
+            boot_id, now_us, self._offset_us, self._lag_us, self._lag_until_us, self._step, self.doubts[:], self._jump
+        )
         if old is not None and abs(new.offset_us - old.offset_us) < TOLERANCE_US // 2:
             unchanged = msgspec.structs.replace(old, monotonic_us=now_us, offset_us=new.offset_us)
             if new == unchanged:

@@ -17,7 +17,6 @@ from __future__ import annotations
 import functools
 import logging
 import os
-import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import groupby
@@ -33,6 +32,7 @@ from frontend.settings.settings import DPU_PER_MINUTE
 from frontend.transaction import dpu
 from journal.durable_files import replace_file
 from journal.event import Proposal, Verdict, WriteKind
+from journal.process_time import trusted_time
 from storage.catalog.objects import Role
 from storage.encoding import keys
 from storage.encoding.messages import PRESENCE_STORAGE_ID
@@ -184,7 +184,7 @@ class Usage:
         self._is_alone = is_alone
         self.totals = Totals()
         self.is_multi_region = is_multi_region
-        self.wall_seconds: Callable[[], float] = time.time
+        self.wall_seconds: Callable[[], float] = trusted_time
         self._sources: dict[Meter, _Source] = {}
         self._budgets_catalog: object = None  # the catalogs that `_budgets` agrees with
         self._records: dict[int, _Record] = {}  # by hour since the Unix epoch: the current one, and those not yet saved

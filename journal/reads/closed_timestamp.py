@@ -7,10 +7,10 @@ Events of entries up to i are covered by the condition "has applied". A follower
 entry it has applied.
 
 **Leader changes.** A leader makes promises only while it holds the lease, and the next leader is elected at least a
-fifth of the minimum election timeout after that lease has expired. The new leader's timestamps start from its own clock
-or from the largest promise that it or its voters have received, whichever is later. A promise can therefore be broken
-only if the new leader's clock is wrong by more than that margin and all its voters missed the promise. Like any clock
-error, this affects recency but not isolation, because log order determines the contents of a snapshot.
+fifth of the minimum election timeout after that lease has expired. The new leader's timestamps start from its trusted
+time or from the largest promise that it or its voters have received, whichever is later. A promise can therefore be
+broken only if that time is behind by more than the margin and all its voters missed the promise. An AS OF read of the
+last moments may then not be repeatable. Isolation holds, because log order determines the contents of a snapshot.
 
 A leader whose clock disagrees with the other members' clocks makes no promises (`journal.reads.clock_skew`).
 """

@@ -65,9 +65,13 @@ class Timekeeper:
         clock, newest_us = self._clock, self._events.commit_ts
         clock.doubts = [each for each in clock.doubts if merged([*stored, each]) != stored]
 
+        known = [first_us for first_us, last_us in [*stored, *clock.doubts] if first_us < newest_us <= last_us]
+        if known and not clock.is_confirmed:
+            clock.disbelieve(min(known))
+            self.judge()
+
         # Timestamps in the future may also come from a backup, or from a leader of a release without trusted time.
-        is_known = any(first_us < newest_us <= last_us for first_us, last_us in [*stored, *clock.doubts])
-        if not is_known and (ahead_us := clock.journal_ahead_us(newest_us)):
+        if not known and (ahead_us := clock.journal_ahead_us(newest_us)):
             period = self._commit_before(newest_us - ahead_us), newest_us + min(ahead_us, MARGIN_US_MAX)
             clock.doubts = merged([*clock.doubts, period])
         return merged([*stored, *clock.doubts])

@@ -32,6 +32,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         selector = _Selector()
         super().__init__(selector)
         time.monotonic = time.perf_counter = time.thread_time = lambda: selector.elapsed_ns / 1e9
+        time.clock_gettime = lambda _, /: selector.elapsed_ns / 1e9  # Commit timestamps count on the host's uptime.
         time.time_ns = lambda: _START_NS + selector.elapsed_ns
         time.time = lambda: time.time_ns() / 1e9
 

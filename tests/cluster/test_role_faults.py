@@ -210,7 +210,7 @@ def test_loss_of_the_serving_member_of_a_region_and_of_all_processes(tmp_path: P
 
 
 def test_clock_jumps(tmp_path: Path) -> None:
-    """A wrong clock costs no history and no transaction's status, unless it is the leader's."""
+    """A wrong clock costs no history and no transaction's status."""
     cluster = two_regions(tmp_path, retention_hours="24", leader_preferred="n1", conflict_window_seconds="2")
     (n1, n2, _), (g1, _) = cluster.members, cluster.gateways
 
@@ -233,7 +233,8 @@ def test_clock_jumps(tmp_path: Path) -> None:
             assert value_of(g1, past) == expected
         for skew_us in (-DAY_US, 2 * DAY_US, 0):
             jump(skew_us, n1)
-        kill_together(*cluster.nodes)  # All clocks are now far behind the journal.
+        assert value_of(g1, past) == expected
+        kill_together(*cluster.nodes)
         restart(*cluster.nodes)
 
 

@@ -107,6 +107,20 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}Clock skew on {{ $labels.instance }} exceeds its error bound. Check its time synchronization."
+      - alert: BorealClockDisagrees
+        expr: "boreal_clock_ahead_seconds != 0"
+        for: 10s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The clock of {{ $labels.instance }} is {{ $value }} seconds ahead of the journal's time. Correct it."
+      - alert: BorealTimeJumped
+        expr: "boreal_clock_expiry_lag_seconds > 86400"
+        for: 10s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The time on {{ $labels.instance }} has jumped ahead. If it is wrong, correct it before history expires."
       - alert: BorealCertificateEnds
         expr: "boreal_certificate_expires_timestamp_seconds - time() < 2592000"
         for: 1h
@@ -170,6 +184,13 @@ groups:
           severity: critical
         annotations:
           summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The fleet cannot reach host {{ $labels.host }} in {{ $labels.region }}. Start it, or drain it."
+      - alert: BorealHostClockDisagrees
+        expr: "max by (job, host) (abs(boreal_host_clock_ahead_seconds)) > 0"
+        for: 10s
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The clock of host {{ $labels.host }} is {{ $value }} seconds off the fleet's time. Correct it."
       - alert: BorealClustersUnavailable
         expr: "min by (job, kind) (boreal_clusters{health=\"unavailable\"}) > 0"
         for: 1m
