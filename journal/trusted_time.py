@@ -15,7 +15,7 @@ A step may be a fault or a correction, and only its duration tells which. Timest
 costs much more than a late one. The monotonic clock counts while the machine is suspended, so waking is not a step.
 
 **Starts.** The state is saved with the identity of the boot, so a restart neither hides a step nor ends a wait. After a
-reboot, nothing tells a wrong clock from a long downtime. The majority's time is then accepted at once, unless it is
+reboot, nothing tells a wrong clock from a long downtime. The majority's time is then accepted, unless it is
 earlier than what the node has already seen.
 
 **Expiry** lags behind every jump forward, including that of a reboot, until the new time has lasted too.

@@ -127,7 +127,7 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
         error_us: The clock's self-reported error bound; -1 if unknown.
         disk_us: The fsync latency of the Raft log; -1 if unknown.
         room_bytes: The free disk space beyond the reserve (`journal.raft.free_space`).
-        trusted_us: The trusted time at that moment (`journal.trusted_time`); 0 if it is not confirmed.
+        trusted_us: The trusted time as of `wall_us` (`journal.trusted_time`); 0 if it is not confirmed.
     """
 
     number: int

@@ -10,7 +10,7 @@ entry it has applied.
 fifth of the minimum election timeout after that lease has expired. The new leader's timestamps start from its trusted
 time or from the largest promise that it or its voters have received, whichever is later. A promise can therefore be
 broken only if that time is behind by more than the margin and all its voters missed the promise. An AS OF read of the
-last moments may then not be repeatable. Isolation holds, because log order determines the contents of a snapshot.
+latest times may then not be repeatable. Isolation holds, because log order determines the contents of a snapshot.
 
 A leader whose clock disagrees with the other members' clocks makes no promises (`journal.reads.clock_skew`).
 """

@@ -491,7 +491,7 @@ class Replica:
             applied_index=self.applier.index,
             lease_ms=max(0.0, round((consensus.lease_end() - clock.monotonic()) * 1000, 1)) if has_lease_end else None,
             closed_us=reads.closed_us,
-            closed_lag_ms=round((self.clock.trusted_us() - reads.closed_us) / 1000, 1) if reads.closed_us else None,
+            closed_lag_ms=round((clock.wall_us() - reads.closed_us) / 1000, 1) if reads.closed_us else None,
             clock_error_us=reads.clock_error_us,
             clock_trusted=reads.clock_trusted,
             read_path=None,

@@ -269,7 +269,7 @@ def test_all_clocks_are_corrected_for_good(voters: int, step_us: int) -> None:
     simulate(story, voters)
 
 
-def test_a_node_that_was_off_for_a_month_has_the_time_at_once_and_deletes_an_hour_later() -> None:
+def test_a_node_that_was_off_for_a_month_has_the_right_time_and_deletes_an_hour_later() -> None:
     async def story(world: World) -> None:
         (node,) = world.cluster.nodes
         node.clock.offset_us += 30 * DAY_US
