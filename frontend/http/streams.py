@@ -42,6 +42,7 @@ from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
 from journal.callbacks import result_of
 from journal.errors import NodeFatal
+from journal.process_time import trusted_time
 from storage import waiting
 from storage.before_images import HistoryRemoved
 from storage.catalog.catalog import Catalog
@@ -101,7 +102,7 @@ class StreamEndpoint:
             names = [name for name, _ in request.query.items()]
             wanted = parse_request(request.query, names, request.headers.get("Last-Event-ID"))
             history = self.services.backend.history
-            now_us = time.time_ns() // 1000 - history.host_ahead_us()
+            now_us = round(trusted_time() * 1e6) if history.host_ahead_us() else time.time_ns() // 1000
             objects = partial(objection, self.tail.view, history)
             find = partial(find_begin, self.tail, wanted, now_us, is_current=is_current, objection=objects)
             begin = await waiting.call(find)

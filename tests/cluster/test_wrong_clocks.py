@@ -21,14 +21,20 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from deploy.control.service.administration import ShowDisk, administer
 from deploy.server.backup.listing import read_listing
 from deploy.server.backup.target import open_target
 from deploy.server.monitoring.status import NodeStatus, fetch_status
 from deploy.server.sandbox.faults import FaultSettings, write_faults
+from frontend.wire.auth.access_keys import AccessKeys
+from journal import process_time
 from journal.durable_files import replace_file
+from journal.runtime.host import SystemClock
+from journal.trusted_time import TrustedClock
+from loadtest.builds import checkout
 from tests.cluster.shifted_clock import EXPIRED
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
-from tests.deploy.control.service.aws import cluster_command, fetch
+from tests.deploy.control.service.aws import Service, cluster_command, fetch
 from tests.server import ScaleOut, Server
 
 HOUR, DAY = 3600, 86_400
@@ -225,3 +231,59 @@ def test_one_host_of_a_fleet_damages_no_history(tmp_path: Path) -> None:
         assert fetch(url, f"SELECT count(*) FROM t AS OF SYSTEM TIME '{first}'") == [(1,)]
         branch_url = cluster_command(fleet.data(0), "branch", "shop", "past", "--at", last)
         assert fetch(branch_url, "SELECT count(*) FROM t") == [(5,)]
+
+
+@pytest.mark.slow
+def test_a_service_keeps_the_backup_of_a_deleted_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (target := tmp_path / "backups").mkdir()
+    replace_file(clock_file := tmp_path / "shift", b"0")
+    monkeypatch.setenv("TEST_CLOCK_FILE", str(clock_file))
+    monkeypatch.setattr(Service, "module", "tests.cluster.shifted_clock")
+    with Service(tmp_path, backup_target=target) as service:
+        cluster = service.client().create_cluster(deletionProtectionEnabled=False)
+        with service.connect(cluster) as connection:
+            connection.execute("CREATE TABLE t AS SELECT 1 AS n")
+        service.client().delete_cluster(identifier=cluster["identifier"])
+        until(lambda: not service.client().list_clusters()["clusters"])
+        objects = sorted(target.rglob("events/*"))
+        replace_file(clock_file, b"%d" % (40 * DAY))
+        time.sleep(4)  # The service looks for expired backups once a second.
+        assert sorted(target.rglob("events/*")) == objects != []
+        until(lambda: "40 days ahead" in str(administer(service.directory, ShowDisk())["warnings"]))
+
+
+def test_temporary_keys_last_by_trusted_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, true_ns = TrustedClock(SystemClock()), time.time_ns
+    clock.judge()
+    role = AccessKeys(tmp_path / "keys").create("ann")
+    with process_time.adopt(clock):
+        ended = role.new_session("ended", -1)
+        for seconds in (40 * DAY, -40 * DAY):
+            monkeypatch.setattr(time, "time_ns", lambda seconds=seconds: true_ns() + seconds * 10**9)
+            monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9)
+            clock.judge()
+            new = role.new_session("new", HOUR)
+            assert new.session is not None
+            assert 0 < new.session.expires_at - true_ns() / 1e9 <= HOUR + 1
+            assert (new.can_sign, ended.can_sign) == (True, False)
+
+
+@pytest.mark.release
+def test_peers_of_the_previous_release_outvote_a_clock(tmp_path: Path) -> None:
+    roles = "journal,storage,frontend"
+    cluster = ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles=roles, leader_preferred="n1")
+    new, old, _ = cluster.members
+    new.settings["faults_file"] = str(tmp_path / "faults.json")
+    skew(new, 0)
+    with checkout("v0.2.0") as previous:
+        for member in cluster.members[1:]:
+            member.checkout = previous
+        with cluster:
+            until(lambda: status(new).leader)
+            skew(new, 40 * DAY)
+            run(new, "CREATE TABLE t AS SELECT 1 AS n")
+            at = now()
+            until(lambda: not status(new).leader)
+            run(new, "DELETE FROM t")
+            assert count_at(old, at) == count_at(new, at) == 1
+            assert has_problem(new, "40 days ahead")

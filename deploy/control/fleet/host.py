@@ -176,6 +176,12 @@ class FleetHost:
         port = FleetPort(handlers, self._nodes.find, supervisor, tasks)
         for each in sockets:
             tasks.spawn(port.accept(each))
+        self._serve_requests(links)
+        self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
+        control.on_rows.append(lambda _: self._connect())
+        self._connect()
+
+    def _serve_requests(self, links: Links) -> None:
         links.serve(STATUS, self._status)
         links.serve(DRAIN, self._drain)
         links.serve(PUBLISH, self._publish_now)
@@ -183,9 +189,6 @@ class FleetHost:
         links.serve(_DIFFERENCES, self._differences)
         links.serve(_FULL_DISK, lambda _: self.metering.full_disk())
         links.serve(_IS_READY, self._is_ready)
-        self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
-        control.on_rows.append(lambda _: self._connect())
-        self._connect()
 
     async def join(self) -> None:
         """Return when the fleet knows this host, and the host has what the connected hosts know. Raise JoinError."""

@@ -143,6 +143,22 @@ def run_service(
         asyncio.run(_serve(settings, forks, fleet_of, announce, shows_secret=shows_secret))
 
 
+def _signal_events(loop: asyncio.AbstractEventLoop) -> tuple[asyncio.Event, asyncio.Event]:
+    """Return the events that signals set to stop the service, and to reload its files."""
+    stop, reload = asyncio.Event(), asyncio.Event()
+    for number, event in ((signal.SIGTERM, stop), (signal.SIGINT, stop), (signal.SIGHUP, reload)):
+        loop.add_signal_handler(number, event.set)
+    return stop, reload
+
+
+def _adopt_clock(settings: ServiceSettings, fleet: Fleet | None, closing: contextlib.AsyncExitStack) -> HostClock:
+    """Give this process its trusted time, before anything is dated or deleted."""
+    clock = fleet.clock if fleet else HostClock(settings.directory, SystemClock())
+    clock.adjust()
+    closing.enter_context(process_time.adopt(clock))
+    return clock
+
+
 async def _serve(
     settings: ServiceSettings,
     forks: ForkServer,
@@ -152,9 +168,7 @@ async def _serve(
     shows_secret: bool,
 ) -> None:
     loop, notifier = asyncio.get_running_loop(), sdnotify.SystemdNotifier()
-    stop, reload = asyncio.Event(), asyncio.Event()
-    for number, event in ((signal.SIGTERM, stop), (signal.SIGINT, stop), (signal.SIGHUP, reload)):
-        loop.add_signal_handler(number, event.set)
+    stop, reload = _signal_events(loop)
     async with contextlib.AsyncExitStack() as closing:
 
         def spawn(work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
@@ -178,9 +192,7 @@ async def _serve(
             fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
             fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
             closing.push_async_callback(fleet.close)
-        clock = fleet.clock if fleet else HostClock(settings.directory, SystemClock())
-        clock.adjust()
-        closing.enter_context(process_time.adopt(clock))
+        clock = _adopt_clock(settings, fleet, closing)
         tables = fleet.tables if fleet else LocalTables(settings.directory)
         metering = fleet.metering if fleet else Metering(settings, store, supervisor, lifecycle, tables)
         closing.push_async_callback(metering.ledger.close)

@@ -48,6 +48,7 @@ from frontend.transaction.transaction import Transaction
 from frontend.types import oids
 from frontend.types.datetime_input import parse_timestamptz
 from frontend.types.interval import interval_input
+from journal.process_time import trusted_time
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -283,7 +284,8 @@ def resolve_target(
         return int(value)
     wanted = _time(context, clause, value, type_oid)
     history = context.services.backend.history
-    doubt, now_us = wrong_clock(history), postgres_now() + POSTGRES_EPOCH_US - history.host_ahead_us()
+    doubt = wrong_clock(history)
+    now_us = round(trusted_time() * 1e6) if doubt else postgres_now() + POSTGRES_EPOCH_US
     if not doubt or (wanted <= now_us and not _reads_clock(context, clause, value, type_oid)):
         doubt = objection(view, history, wanted)
     if doubt:

@@ -35,11 +35,13 @@ _SESSION = boto3.Session()
 class Service:
     """A service in the folder `service` of a directory. Its log goes to standard error."""
 
+    module = "deploy.cli"
+
     def __init__(self, directory: Path, *flags: str, **settings: object) -> None:
         self.directory = directory / "service"
         settings = {"data_directory": self.directory, "pg_port": 0, "api_port": 0, "log_level": "warning", **settings}
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "deploy.cli", "serve", *flags],
+            [sys.executable, "-m", self.module, "serve", *flags],
             env=foreign_environment() | {f"BOREAL_{name.upper()}": str(value) for name, value in settings.items()},
             stdout=subprocess.PIPE,
         )
