@@ -85,7 +85,6 @@ async def resolve(journal: Journal, txid: int, *, fences: bool = True) -> Transa
     """Return the outcome of a transaction. With `fences`, an undecided one can then no longer commit.
 
     The duration is bounded by the timeouts of a strong read and of a commit, plus the event log search.
-
     """
     if txid <= 0:
         return TransactionStatus.UNKNOWN  # not a valid transaction id

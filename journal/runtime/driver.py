@@ -32,6 +32,7 @@ from journal.runtime.members import Members
 from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
 from journal.runtime.repair import Repair
+from journal.runtime.timekeeper import Timekeeper
 from journal.settings import ReplicaSettings
 
 _AVERAGED_COUNT = 8
@@ -84,6 +85,7 @@ class Driver:
         proposer: Proposer,
         keeper: LogCompactor,
         repair: Repair,
+        timekeeper: Timekeeper,
     ) -> None:
         """Attach the components to drive. The first call of `on_timer` starts the loop."""
         self._log = core.log
@@ -101,6 +103,7 @@ class Driver:
         self._proposer = proposer
         self._keeper = keeper
         self._repair = repair
+        self._timekeeper = timekeeper
 
     def stop(self) -> None:
         """Cancel the periodic timer. A replica that is not running also ignores `wake`."""
@@ -148,6 +151,7 @@ class Driver:
         self._members.on_timer()
         self._queue.on_timer(horizon)
         self._reads.clock_watch.on_timer()
+        self._timekeeper.judge()
         self._reads.barriers.on_timer()
         is_alone = self._membership.is_alone
         if not is_alone:

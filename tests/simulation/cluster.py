@@ -145,6 +145,7 @@ class SimulatedNode:
         is_damaged: True from damage to the disk until a scrub has found nothing more.
         absent: True if the node should not be a member and must not be started.
         joining: True if the node, when started with an empty disk, waits to be added to the cluster.
+        boot_id: As in `Environment`. Without one, every start is like the first after a reboot.
     """
 
     def __init__(self, cluster: Cluster, number: int, name: str = "") -> None:
@@ -166,6 +167,7 @@ class SimulatedNode:
         self.rows = Rows()
         self.has_rows = True
         self.incarnation = 0
+        self.boot_id = ""
         self.stopped_at = float("inf")  # known only after `sleep`
         self._has_demand = False
         self.started = self.is_damaged = False
@@ -211,6 +213,7 @@ class SimulatedNode:
             cluster.network.of(self.name),
             self.clock_error,
             synchronizer=lambda loop, file: SimulatedSynchronizer(loop, lambda: self._synchronization_seconds(chance)),
+            boot_id=self.boot_id,
         )
 
     async def _run(self, process: Process) -> None:

@@ -48,6 +48,7 @@ from deploy.server.backup.listing import (
     EVENTS,
     MARK,
     RANGES,
+    TIMES,
     Base,
     Listing,
     Segment,
@@ -78,6 +79,7 @@ from deploy.server.backup.target import (
     Removed,
     Unreadable,
 )
+from deploy.server.data.wrong_times import load_wrong_times
 from deploy.server.keys.directory import kms_key_of
 from frontend.services.node_leases import is_lease_key
 from journal.errors import BorealError, CorruptData
@@ -165,6 +167,7 @@ class BackupWriter:
         self._confirmed: Segment | None = None
         self._is_partial = False
         self._gaps: list[tuple[int, int]] = []
+        self._wrong_times: list[tuple[int, int]] = []
         self.target = target
         target.folder = directory
         self.directory = directory
@@ -272,6 +275,7 @@ class BackupWriter:
             self.refresh()
         count = 0
         place = self._begin()
+        self._put_wrong_times()
         while place is not None and (found := next_segment(self._reader, place)) is not None:
             segment, end = found
             self._put(segment, place, end)
@@ -313,6 +317,14 @@ class BackupWriter:
                         return False
             place = found.place
         return bool(since_us) and place.position >= position
+
+    def _put_wrong_times(self) -> None:
+        """Add the periods with wrong timestamps that the target lacks, so that a restore refuses a time in them."""
+        if (periods := load_wrong_times(self.directory)) != self._wrong_times:
+            listed = read_listing(self.target.items(TIMES)).wrong_times
+            for first_us, last_us in set(periods) - set(listed):
+                self.target.put(f"{TIMES}/{first_us:016d}-{last_us:016d}", [])
+            self._wrong_times = periods
 
     def fill_gaps(self) -> None:
         """Write again the events that the target has lost or damaged, as far as the journal still has them.

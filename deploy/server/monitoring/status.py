@@ -15,6 +15,7 @@ import msgspec
 
 from deploy.server.data.scrub import PlaceStatus
 from journal.runtime.report import ClusterStatus, MemberStatus
+from journal.trusted_time import ClockReport
 from storage.ranges.reports import Overview
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         ranges_unreadable: The number of ranges of which a gateway reaches no serving replica.
         replicas, replica_bytes: The number and size of a storage node's range replicas.
         scrub: When each place was last read in full, and the damage that remains there.
+        clock: What is wrong with this host's clock or with the journal's time.
         problems: Messages about conditions that need an operator's attention.
         storage: The key ranges and the storage nodes, if the cluster has any.
         member_cluster: For a gateway or a storage node, the `cluster` of its `member`. None if that does not answer.
@@ -112,6 +114,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     replicas: int | None = None
     replica_bytes: int | None = None
     scrub: list[PlaceStatus] = []
+    clock: ClockReport = ClockReport()
     problems: list[str] = []
     cluster: ClusterStatus | None = None
     storage: Overview | None = None
@@ -190,6 +193,7 @@ _LABELS = {
 }
 """Labels for the fields whose JSON names do not explain themselves."""
 _NOT_LISTED = (
+    "clock",
     "cluster",
     "problems",
     "scrub",
