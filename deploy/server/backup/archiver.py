@@ -170,14 +170,14 @@ class Archiver:
         is_hosted: The member is one of a fleet, whose hosts may have different targets.
 
     Attributes:
-        request_scrub: Called on the event loop when damage is found by chance, which the scrub then reports.
+        request_scrub: Called from any thread, for example when damage is found by chance, which the scrub reports.
     """
 
     def __init__(
         self, config: Config, position: Callable[[], int], is_uploader: Callable[[], bool], *, is_hosted: bool = False
     ) -> None:
         self.state = ArchiveState(current_at=time.time())
-        self.request_scrub: Callable[[], None] = lambda: None
+        self.request_scrub: Callable[[], object] = lambda: None
         self._config = config
         self._directory = Path(config.node.data_directory)
         self._may_be_private = is_hosted or "://" not in config.archive.archive
@@ -194,7 +194,7 @@ class Archiver:
         self._tables_read: Future[float] | None = None  # when they were found to be sound, or -inf
         self._goal: tuple[int, float] | None = None  # a position that the archive lacks, and when it was the last
         self._base_after_ns = 0
-        self._is_awaited = self._is_hurried = self._is_unwritten = False
+        self._is_awaited = self._is_hurried = self._is_unwritten = self._has_scrub_failed = False
         self._open_at = self._record_at = 0.0
 
     def start(self) -> None:
@@ -304,14 +304,22 @@ class Archiver:
 
     def scrub(self) -> Pass:
         """Read the archive in full, wait for its repair, and return what remains. This is a pass of the scrubber."""
-        target = self._open_target()
+        try:
+            return (yield from self._scrub(self._open_target()))
+        except (BorealError, OSError):
+            self._has_scrub_failed = True
+            raise
+
+    def _scrub(self, target: EncryptingTarget) -> Pass:
         if read_mark(target) is None:
             return []
         check = yield from scrub.read_all(target, may_write=self._may_write)
-        if check.damaged or scrub.describe_losses(target, *scrub.read_sound(target)):
-            wanted = self._repairs_wanted = self._repairs_wanted + 1
-            while not self._is_repaired(wanted) and not self.state.error and not self._finishing.wait(POLL_SECONDS):
-                yield
+        if not check.damaged and not lost_events(read_listing(target.items(EVENTS))):
+            return []  # an archive that still awaits its first base snapshot is only behind
+
+        wanted = self._repairs_wanted = self._repairs_wanted + 1
+        while not self._is_repaired(wanted) and not self.state.error and not self._finishing.wait(POLL_SECONDS):
+            yield
         return scrub.conclude(target, may_write=self._may_write)
 
     def _is_repaired(self, wanted: int) -> bool:
@@ -423,6 +431,9 @@ class Archiver:
                 logger.warning("could not record the backup in the data directory: %s", failure)
         if self.state.error and not error:
             logger.info("the archive works again")
+            if self._has_scrub_failed:  # the status would show its error until the next attempt
+                self._has_scrub_failed = False
+                self.request_scrub()
         needs_other_key = any(uri != kms_key_of(self._directory) for uri in writer.kms_keys)
         progress, warning = self._bases.progress, "" if writer.is_passive else writer.warning or self._bases.warning
         self.state = ArchiveState(

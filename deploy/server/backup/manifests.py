@@ -31,7 +31,7 @@ class BaseFile(msgspec.Struct, omit_defaults=True):
     """A file of a storage view, and the object that stores it. In format 1, that is next to the manifest instead.
 
     A large file has an entry for each of its chunks, in order, whose `sha256` has a prefix. Release 0.2.0 therefore
-    keeps their objects, but refuses to restore them. RocksDB might not notice at once that a file is incomplete.
+    keeps their objects, but refuses to restore them. RocksDB might not notice that a file is incomplete.
     """
 
     name: str

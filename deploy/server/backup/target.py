@@ -334,9 +334,9 @@ class BucketTarget:
 
     def put(self, name: str, file: Path) -> None:
         byte_count = file.stat().st_size
-        sent_at_once = max(1, min(byte_count, UPLOADS_MAX * PART_BYTES))
+        in_flight_bytes = max(1, min(byte_count, UPLOADS_MAX * PART_BYTES))
         for attempt in range(1, ATTEMPTS_MAX + 1):
-            began, seconds_max = time.monotonic(), max(STALL_SECONDS, sent_at_once / self._bytes_per_second)
+            began, seconds_max = time.monotonic(), max(STALL_SECONDS, in_flight_bytes / self._bytes_per_second)
             try:
                 store = self._client(seconds_max)
                 self._obstore.put(store, name, file, chunk_size=PART_BYTES, max_concurrency=UPLOADS_MAX)
@@ -346,7 +346,7 @@ class BucketTarget:
                 has_timed_out = seconds >= seconds_max
                 # A stall is more likely than a slower link the first time, and for an object that any link can carry.
                 if has_timed_out and attempt > 1 and byte_count > STALL_SECONDS * BYTES_PER_SECOND_MIN:
-                    self._bytes_per_second = max(BYTES_PER_SECOND_MIN, sent_at_once / seconds / 4)
+                    self._bytes_per_second = max(BYTES_PER_SECOND_MIN, in_flight_bytes / seconds / 4)
                 if not has_timed_out or attempt == ATTEMPTS_MAX:
                     raise BackupError(f"cannot write {self._address}/{name}: {_first_line(error)}") from error
 

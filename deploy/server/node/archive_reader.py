@@ -45,7 +45,6 @@ COPIES_MAX = 2
 COPY_SECONDS = 30.0
 """How long the copies of segments are kept after the last use of one."""
 FILE_BYTES = 4 << 20
-READ_SECONDS_MAX = 300.0
 _ARCHIVED = -1
 """The `sequence` of a record boundary of which only the LSN has a meaning."""
 
@@ -210,7 +209,7 @@ class ArchivedLog:
         if os.getpid() != self._pid or not waiting.can_wait() or self._oldest_us > self._local.retained_after:
             return None
         reading = self._reader.fetch_events(key, value, self._oldest_us - 1)
-        task, pending = asyncio.ensure_future(asyncio.wait_for(reading, READ_SECONDS_MAX)), waiting.Pending()
+        task, pending = asyncio.ensure_future(reading), waiting.Pending()  # a download that stalls fails by itself
         task.add_done_callback(lambda _: pending.finish())
         waiting.wait(pending)
         try:

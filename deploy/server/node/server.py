@@ -319,7 +319,8 @@ class Node:
         if context.archiver is not None:
             context.archiver.start()
             context.scrubber.add("archive", context.archiver.scrub)
-            context.archiver.request_scrub = partial(context.scrubber.request, ["archive"])
+            loop, scrubber = asyncio.get_running_loop(), context.scrubber
+            context.archiver.request_scrub = lambda: loop.call_soon_threadsafe(lambda: scrubber.request(["archive"]))
             self._closing.push_async_callback(context.archiver.close)
         context.spawn(Eraser(journal, self.sql).run())
         context.spawn(context.scrubber.run())

@@ -205,7 +205,7 @@ def test_old_objects_expire_although_little_is_written(tmp_path: Path) -> None:
     assert restored(target, tmp_path / "data").position > position
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_leases_of_an_idle_node_are_not_uploaded_one_by_one(tmp_path: Path) -> None:
     target = opened(tmp_path / "archive")
     with Server(tmp_path / "node", archive=str(target), workers="3") as server:
