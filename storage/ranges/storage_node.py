@@ -235,7 +235,7 @@ class StorageNode:
         return self._routes[bisect_right(self._edges, key)]
 
     def current_view(self, key: bytes) -> StorageView | None:
-        """Return the narrowest view in the live feed that has a key, or None."""
+        """Return the narrowest current view that has a key and no known damage, or None."""
         return self._covering(Bounds(key, key + b"\0"))
 
     def unused_path(self) -> Path:
@@ -265,7 +265,7 @@ class StorageNode:
             self._lifetime.fail(error)
 
     def replace_damaged(self, view: StorageView) -> None:
-        """Build a new replica for a view in which the scrub has found damage. The view stays open until then."""
+        """Build a new replica for a view in which the scrub or a backup has found damage. It stays open until then."""
         if (replica := self._replicas.get(view)) is not None:
             replica.is_damaged = True
             self._changed.set()

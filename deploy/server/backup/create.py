@@ -65,7 +65,7 @@ from deploy.server.backup.listing import (
 from deploy.server.backup.manifests import FileUploader, list_manifests, put_manifest, remove_incomplete
 from deploy.server.backup.parts import Part, in_key_order, list_of
 from deploy.server.backup.planning import RestorePoint, plan
-from deploy.server.backup.range_copies import locate, read_every_key
+from deploy.server.backup.range_copies import locate, open_checked
 from deploy.server.backup.range_uploads import RangeUploads
 from deploy.server.backup.segments import BYTES_MAX, next_segment, put_segment, segment_bytes
 from deploy.server.backup.target import (
@@ -84,10 +84,9 @@ from journal.errors import BorealError, CorruptData
 from journal.event import decode_event
 from journal.log.event_records import bodies_of
 from journal.log.timelines import Timelines
-from storage.base_snapshot import CACHE_BYTES
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import FIRST_KEY
-from storage.view import Frontier, StorageView
+from storage.view import Frontier
 
 logger = logging.getLogger(__name__)
 
@@ -744,8 +743,7 @@ class BackupWriter:
 
 def read_through(path: Path, bounds: Bounds) -> Frontier:
     """Read a closed storage view of these keys once, so that corruption is not backed up. Return its frontier."""
-    with closing(StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)) as view:
-        read_every_key(view)
+    with closing(open_checked(path, bounds)) as view:
         return view.frontier
 
 

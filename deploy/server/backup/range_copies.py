@@ -14,12 +14,11 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from itertools import chain
 from pathlib import Path
 
 from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_locations
 from deploy.server.backup.target import BackupError
-from deploy.server.backup.threads import paced
+from deploy.server.backup.threads import finish, paced
 from deploy.server.certificates import peer_contexts
 from deploy.server.data_directory import SCRATCH_PREFIX, lock, remove_abandoned_scratch
 from journal.channel import Endpoint
@@ -28,9 +27,8 @@ from journal.errors import BorealError
 from journal.runtime.host import real_environment
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
-from storage.encoding import keys
 from storage.encoding.bounds import Bounds
-from storage.encoding.versions import SENTINEL, stored_between
+from storage.file_check import check_files
 from storage.ranges.range_map import range_name
 from storage.ranges.transfer import fetch_range
 from storage.view import Frontier, StorageView
@@ -70,23 +68,24 @@ def copy_replica(locations: RangeLocations, peer: Peer, bounds: Bounds, path: Pa
     """
     shutil.rmtree(path, ignore_errors=True)
     asyncio.run(_fetch(locations, peer, bounds, path))
+    view = open_checked(path, bounds)
+    if view.frontier.position < position_min:
+        view.close()
+        raise BackupError(f"it is at position {view.frontier.position}, before position {position_min}")
+    return view
+
+
+def open_checked(path: Path, bounds: Bounds) -> StorageView:
+    """Open a closed storage view of these keys after reading its blocks, and read its rows. Raises CorruptData."""
+    finish(check_files(path))  # the rows are not in all blocks: there are also filters, and the queue of garbage
     view = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)
     try:
-        if view.frontier.position < position_min:
-            raise BackupError(f"it is at position {view.frontier.position}, before position {position_min}")
-        read_every_key(view)
+        for _ in paced(contents(view)):
+            pass
     except BaseException:
         view.close()
         raise
     return view
-
-
-def read_every_key(view: StorageView) -> None:
-    """Read a view's rows and its own records, such as the queue of garbage. Raise CorruptData if a block is damaged."""
-    database, first_row = view.written_database(), max(view.bounds.low, keys.prefix(1, 0))
-    before, after = stored_between(database, b"", first_row), stored_between(database, view.bounds.high, SENTINEL)
-    for _ in paced(chain(before, contents(view), after)):
-        pass
 
 
 def endpoint_of(locations: RangeLocations) -> Endpoint:

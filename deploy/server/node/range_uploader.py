@@ -33,6 +33,7 @@ from journal.channel import Channel, Endpoint, Reply
 from journal.errors import BorealError, CorruptData, NodeFatal
 from storage.base_snapshot import link_files
 from storage.encoding.bounds import Bounds, range_name
+from storage.encoding.versions import is_corruption
 from storage.ranges.storage_node import StorageNode
 from storage.ranges.transfer import RangeUnavailable
 from storage.view import StorageView
@@ -121,9 +122,9 @@ class RangeUploader:
                 partial(_put_checkpoint, files, path, view.bounds, request), TRANSFER_SECONDS_MAX
             )
         except NodeFatal as error:
-            # RocksDB has found a wrong checksum, and the replica has the same files.
-            if isinstance(error, CorruptData) and "Corruption" in str(error):
-                self._storage.report_damage(view, error)
+            if isinstance(error, CorruptData) and is_corruption(error):  # the replica has the same files
+                logger.error("%s; replacing the replica of range %s", error, view.bounds)
+                self._storage.replace_damaged(view)
                 raise RangeUnavailable(f"its replica is damaged: {error}") from error
             if view.is_closed:
                 raise RangeUnavailable("its replica has just been replaced") from error

@@ -42,7 +42,7 @@ from deploy.server.node import range_uploader
 from deploy.server.node.range_uploader import RangeUploader
 from journal.channel import Endpoint
 from journal.configuration import Peer
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import CorruptData
 from journal.runtime.host import real_environment
 from storage.comparison import differing_versions
 from storage.encoding.bounds import ALL_KEYS, Bounds
@@ -102,7 +102,7 @@ class Node:
     def unused_path(self) -> Path:
         return self.directory / f"{next(self._numbers)}.new"
 
-    def report_damage(self, view: StorageView, error: NodeFatal) -> None:
+    def replace_damaged(self, view: StorageView) -> None:
         self.damaged.append(view)
 
 
