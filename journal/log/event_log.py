@@ -179,6 +179,7 @@ class EventLog:
         durable: A point that the log has reached durably.
         before_truncation: Called before anything is cut off the end, with the Raft index after which entries must be
             applied again. It may raise, which leaves the segments as they are.
+        is_strict: Raise CorruptData for a damaged header or end, instead of preparing its repair.
 
     Attributes:
         files: The segments.
@@ -206,8 +207,10 @@ class EventLog:
         compressed: bool = False,
         durable: Snapshot = NOTHING,
         before_truncation: Callable[[int], None] = lambda raft_index: None,
+        is_strict: bool = False,
     ) -> None:
         self._disk = disk
+        self._is_strict = is_strict
         self._compressed = compressed
         self._directory = directory
         self._segment_bytes = segment_bytes
@@ -916,7 +919,7 @@ class EventLog:
 
         previous = self._segments[-1] if self._segments else None
         header = header or derive_header(self._disk, path, sequence, previous)
-        if header is None:
+        if header is None or self._is_strict:
             raise CorruptData(problem)
         segment = Segment(path, header, size, size)
         self.files.save_index(segment, self.files.read_index_file(sequence)[1])
@@ -931,11 +934,14 @@ class EventLog:
         header = segment.header
         complete_end, problem = self._read_tail(segment)
         if self.position < durable.position:
-            if not durable.lsn:
+            if self._is_strict or not durable.lsn:
                 raise CorruptData(problem or f"{segment.path} ends before position {durable.position}")
             before_truncation(durable.raft_index)
             self._continue_at(durable, segment)
             return True
+
+        if problem and self._is_strict:
+            raise CorruptData(problem)
 
         # Whatever follows is computed again from the Raft log.
         before_truncation(max(self.raft_index, durable.raft_index))
@@ -992,7 +998,9 @@ class EventLog:
     def _continue_at(self, durable: Snapshot, segment: Segment) -> None:
         """Finish the newest segment, which lacks durable events, and begin the next one after all durable events."""
         logger.error("%s lacks events from position %d on; looking for a copy", segment.path, self.position + 1)
-        index = self.files.active_index
+        header, index = segment.header, self.files.active_index
+        if not index.offsets:  # readers begin at the first entry, and must not pass over the damage
+            index.note(header.next_position, header.previous_ts + 1, 0, header.lsn)
         with fatal_io(f"event log: cannot continue after {segment.path}"):
             with contextlib.closing(self._disk.open(segment.path, create=True)) as file:
                 segment.end = segment.size = end_segment_at(file, segment, durable, index)

@@ -143,6 +143,28 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
     return Recovered(snapshot, events, log, machine, applied, mark, is_empty)
 
 
+def verify_journal(disk: Disk, directory: str) -> EventLog:
+    """Read all files of a stopped replica, and return its event log, which the caller must close. Nothing is repaired.
+
+    Raises:
+        CorruptData: A file is damaged.
+    """
+    checkpoint = load_checkpoint(disk, directory)
+    for name in _COPIED_FILES:
+        path, copy = f"{directory}/{name}", checkpoint.files.get(name)
+        if copy and _read_small_file(disk, directory, name)[1] < _COPIED_FILES[name](path, copy):
+            raise CorruptData(f"{path} is damaged, missing or outdated")
+
+    # Opening the Raft log reads and checks every record.
+    RaftLog(disk, f"{directory}/raft", durable=checkpoint.point, is_deferred=True).abandon()
+
+    # Nothing is appended here, so the newest segment must not grow: the node may use a smaller size than the default.
+    events = EventLog(disk, f"{directory}/events", segment_bytes=0, durable=checkpoint.snapshot, is_strict=True)
+    for _ in events.verify():
+        pass
+    return events
+
+
 def _is_catching_up(disk: Disk, directory: str) -> bool:
     return read_mark(disk, directory, if_damaged=CatchUpMarker.BEHIND) is not CatchUpMarker.NONE
 

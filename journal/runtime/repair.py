@@ -85,6 +85,7 @@ class Repair:
 
     Attributes:
         seal_log, commit_nothing: Those of the replica.
+        on_lost: Called when a repair has failed for the first time.
     """
 
     seal_log: Callable[[], Awaitable[int]]
@@ -111,6 +112,7 @@ class Repair:
         self._keeper = keeper
         self._feeds = feeds
         self._archived_events = archived_events
+        self.on_lost: Callable[[], None] = lambda: None
         self._suspects: dict[int, _Suspect] = {}
         self._lock = asyncio.Lock()  # there is one file for the copy
         self._task: asyncio.Task[None] | None = None
@@ -138,6 +140,12 @@ class Repair:
     def problems(self) -> list[str]:
         """Return a sentence for each damaged segment for which no sound copy has been found."""
         return [each.problem for sequence, each in self._suspects.items() if each.problem and self._files.get(sequence)]
+
+    @property
+    def lost_through(self) -> int:
+        """Return the position up to which events may be lost for good, or 0."""
+        ends = [self._files.get(sequence + 1) for sequence, each in self._suspects.items() if each.problem]
+        return max((each.header.next_position for each in ends if each is not None), default=1) - 1
 
     def on_timer(self) -> None:
         """Start the repairs that are due."""
@@ -183,7 +191,7 @@ class Repair:
         try:
             for sequence in self._due_suspects():  # oldest first, because a replay needs the earlier events
                 await self._repair(sequence)
-            self._resume_applying()
+            self.resume_applying()
         finally:
             self._task = None
 
@@ -196,16 +204,19 @@ class Repair:
 
         logger.warning("applying waits for the repair of recent events: %s", error)
         self._blocked_by, self._applier.is_suspended = error, True
+        for suspect in self._suspects.values():
+            suspect.due_at = min(suspect.due_at, self._loop.time() + RETRY_SECONDS[0])
         self._events.write_behind()
         # The adjudicator has already recorded the entry's earlier proposals. A new one reads its state from the log.
         self._core.machine.adjudicator = adjudicator_for(self._events, self._core.settings)
 
-    def _resume_applying(self) -> None:
+    def resume_applying(self) -> None:
+        """End `suspend_applying`, because the repair has ended or a catch-up makes the verdict needless."""
         if self._blocked_by is not None:
             self._blocked_by, self._applier.is_suspended = None, False
             self._core.wake()
 
-    async def require_events(self, after: int, seconds: float) -> None:
+    async def require_events(self, after: int, seconds: float = REPLY_SECONDS_MAX) -> None:
         """Check the events after a position, and repair them. Wait up to `seconds` for peers that have a copy.
 
         Raises:
@@ -255,6 +266,8 @@ class Repair:
         longest_seconds = RETRY_SECONDS[1] if self._blocked_by is None else RETRY_SECONDS[0]
         suspect.problem, suspect.due_at = problem, self._loop.time() + min(pause_seconds, longest_seconds)
         suspect.attempts_count += 1
+        if suspect.attempts_count == 1:
+            self.on_lost()
 
     def _check(self, segment: Segment, path: str) -> Iterator[None]:
         following = self._files.get(segment.header.sequence + 1)
@@ -435,7 +448,6 @@ class Repair:
         """Read all files of the journal in steps, repair what is damaged, and return the damage that remains.
 
         It runs in a thread. Raises OSError if a file cannot be read for a reason that says nothing about its content.
-        Damaged events are not in the result, because `problems` lists them until they are repaired.
         """
         suspects = []
         event_checks, raft_segments = yield from on_loop(self._list_files())
@@ -444,10 +456,9 @@ class Repair:
                 yield from check
             except CorruptData:  # or retention has removed it, which the repair finds out
                 suspects.append(sequence)
-        yield from on_loop(self._repair_now(suspects))
+        problems: list[str] = yield from on_loop(self._repair_now(suspects))
 
         # The events come first, because their repair may need the entries that compaction deletes.
-        problems = []
         for segment in raft_segments:
             try:
                 yield from raft_log.check_segment(self._disk, segment, STEP_BYTES)
@@ -465,8 +476,8 @@ class Repair:
         event_checks = [(each.header.sequence, self._check(each, each.path)) for each in self._files.all]
         return event_checks, self._log.written_segments()
 
-    async def _repair_now(self, sequences: list[int]) -> None:
-        """Repair these segments and all earlier suspects, and write the index files that lack the copy of a header."""
+    async def _repair_now(self, sequences: list[int]) -> list[str]:
+        """Repair these segments and all other suspects, renew damaged index files, and return the `problems`."""
         for sequence in sequences:
             self._suspects.setdefault(sequence, _Suspect())
         try:
@@ -479,6 +490,7 @@ class Repair:
         except NodeFatal as error:
             self._lifetime.fail(error)
             raise
+        return self.problems
 
     async def _drop_raft_segment(self, segment: WrittenSegment) -> bool:
         """Compact the Raft log past a damaged segment, and return whether the segment is gone."""

@@ -571,6 +571,7 @@ class Replica:
             self.reads.barriers.on_response(message)
         elif isinstance(message, Behind):
             if name == self.consensus.leader_name and message.first_index > self.applier.index:
+                self.repair.resume_applying()
                 self.feeds.catch_up(False)
         elif isinstance(message, LeaseRequest):
             self.reads.leases.on_request(name, message)

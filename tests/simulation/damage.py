@@ -59,7 +59,8 @@ async def scrub(replica: Replica) -> list[str]:
         try:
             next(steps)
         except StopIteration as end:
-            return [*end.value, *replica.repair.problems]
+            remaining: list[str] = end.value
+            return remaining
         await asyncio.sleep(0.002)
 
 

@@ -87,7 +87,15 @@ from deploy.server.node.process import prepare_process, tune_garbage_collection,
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
-from journal.errors import BorealError, CorruptData, DirectoryLost, HistoryDiffers, MemberRemoved, RestartWanted
+from journal.errors import (
+    BorealError,
+    CorruptData,
+    DamagedEntry,
+    DirectoryLost,
+    HistoryDiffers,
+    MemberRemoved,
+    RestartWanted,
+)
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
 from journal.system import private_bytes
@@ -208,7 +216,7 @@ def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
         write_note(directory, DIFFERS_NAME, "")
         raise
     except CorruptData as error:
-        if not isinstance(error, DamagedView):  # the next start rebuilds that
+        if not isinstance(error, DamagedView | DamagedEntry):  # the next start repairs those
             write_note(directory, DAMAGED_NAME, "")
         raise
     except (DirectoryLost, MemberRemoved) as error:

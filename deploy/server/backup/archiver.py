@@ -34,9 +34,9 @@ from deploy.server.backup.prune import expire
 from deploy.server.backup.status_file import DAY_SECONDS, recorded_address, without_secrets, write_record
 from deploy.server.backup.threads import PacedThread, finish
 from deploy.server.config import Config
-from deploy.server.data.scrub import Pass
+from deploy.server.data.scrub import Pass, Place
 from deploy.server.keys.directory import kms_key_of
-from journal.errors import BorealError
+from journal.errors import BorealError, CorruptData
 from journal.process_time import expiry_time, trusted_time
 
 logger = logging.getLogger(__name__)
@@ -171,14 +171,14 @@ class Archiver:
         is_hosted: The member is one of a fleet, whose hosts may have different targets.
 
     Attributes:
-        request_scrub: Called on the event loop when damage is found by chance, which the scrub then reports.
+        request_scrub: Called from any thread, for example when damage is found by chance, which the scrub reports.
     """
 
     def __init__(
         self, config: Config, position: Callable[[], int], is_uploader: Callable[[], bool], *, is_hosted: bool = False
     ) -> None:
         self.state = ArchiveState(current_at=trusted_time())
-        self.request_scrub: Callable[[], None] = lambda: None
+        self.request_scrub: Callable[[Place], object] = lambda place: None
         self._config = config
         self._directory = Path(config.node.data_directory)
         self._may_be_private = is_hosted or "://" not in config.archive.archive
@@ -195,7 +195,7 @@ class Archiver:
         self._tables_read: Future[float] | None = None  # when they were found to be sound, or -inf
         self._goal: tuple[int, float] | None = None  # a position that the archive lacks, and when it was the last
         self._base_after_ns = 0
-        self._is_awaited = self._is_hurried = self._is_unwritten = False
+        self._is_awaited = self._is_hurried = self._is_unwritten = self._has_scrub_failed = False
         self._open_at = self._record_at = 0.0
 
     def start(self) -> None:
@@ -240,7 +240,7 @@ class Archiver:
         known = len(self._target.damaged) if self._target else 0
         sound_at = await asyncio.wrap_future(self._read_back(partial(self._has_events, first, last)))
         if self._target and len(self._target.damaged) > known:
-            self.request_scrub()
+            self.request_scrub("archive")
         return sound_at > -math.inf
 
     async def confirm_tables(self) -> bool:
@@ -305,14 +305,22 @@ class Archiver:
 
     def scrub(self) -> Pass:
         """Read the archive in full, wait for its repair, and return what remains. This is a pass of the scrubber."""
-        target = self._open_target()
+        try:
+            return (yield from self._scrub(self._open_target()))
+        except (BorealError, OSError):
+            self._has_scrub_failed = True
+            raise
+
+    def _scrub(self, target: EncryptingTarget) -> Pass:
         if read_mark(target) is None:
             return []
         check = yield from scrub.read_all(target, may_write=self._may_write)
-        if check.damaged or scrub.describe_losses(target, *scrub.read_sound(target)):
-            wanted = self._repairs_wanted = self._repairs_wanted + 1
-            while not self._is_repaired(wanted) and not self.state.error and not self._finishing.wait(POLL_SECONDS):
-                yield
+        if not check.damaged and not lost_events(read_listing(target.items(EVENTS))):
+            return []  # an archive that still awaits its first base snapshot is only behind
+
+        wanted = self._repairs_wanted = self._repairs_wanted + 1
+        while not self._is_repaired(wanted) and not self.state.error and not self._finishing.wait(POLL_SECONDS):
+            yield
         return scrub.conclude(target, may_write=self._may_write)
 
     def _is_repaired(self, wanted: int) -> bool:
@@ -352,6 +360,8 @@ class Archiver:
             except Exception as error:
                 self._writer = None  # the next one examines what a failed request has left
                 if not self._stopped.is_set():
+                    if isinstance(error, CorruptData) and not self.state.error:
+                        self.request_scrub("journal")  # which repairs the record
                     message = _report("update the archive", error, self.state.error)
                     self.state = self.state._replace(first=0, position=0, error=message)  # it may have been deleted
                 self._finishing.wait(2 * UPLOAD_SECONDS)
@@ -424,6 +434,9 @@ class Archiver:
                 logger.warning("could not record the backup in the data directory: %s", failure)
         if self.state.error and not error:
             logger.info("the archive works again")
+            if self._has_scrub_failed:  # the status would show its error until the next attempt
+                self._has_scrub_failed = False
+                self.request_scrub("archive")
         needs_other_key = any(uri != kms_key_of(self._directory) for uri in writer.kms_keys)
         progress, warning = self._bases.progress, "" if writer.is_passive else writer.warning or self._bases.warning
         self.state = ArchiveState(

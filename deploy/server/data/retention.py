@@ -39,7 +39,7 @@ from deploy.server.data.space_recovery import SpaceRecovery
 from deploy.server.data.view_consumer import archive_of
 from deploy.server.data.view_rebuild import ARCHIVED_NAME
 from journal.durable_files import replace_file
-from journal.errors import BorealError, CorruptData
+from journal.errors import BorealError, CorruptData, DamagedHistory
 from journal.feeds.catch_up import NotReady
 from journal.log.event_segments import RetentionPoint
 from journal.runtime.replica import Replica
@@ -480,11 +480,12 @@ class Retention:
             BorealError, OSError: That has failed, or `require_room` has raised. The base snapshot is unchanged.
         """
         async with self._base_lock:
-            first = self._log.first_position
-            if self._view is None or archive_of(self._path.parent) or (first == 1 and not self._path.exists()):
+            # Without a base snapshot after lost events, the storage view would be the only copy of the tables.
+            needed = max(self._log.first_position - 1, self._replica.repair.lost_through)
+            if self._view is None or archive_of(self._path.parent) or not (needed or self._path.exists()):
                 return
-            if not damage and (not self._path.exists() or stored_frontier(self._path).position < first - 1):
-                damage = f"{self._path} is missing, or ends before the journal begins"
+            if not damage and (not self._path.exists() or stored_frontier(self._path).position < needed):
+                damage = f"{self._path} is missing, or ends before the journal's readable events begin"
             if damage:
                 logger.error("%s; rebuilding the base snapshot from the storage view", damage)
                 require_room()
@@ -547,7 +548,9 @@ class Retention:
                 await rebuild(self._path, self._view)
             try:
                 await self._advance_base(beginning, self._view)
-            except CorruptData as error:
+            except (CorruptData, DamagedHistory) as error:
+                if isinstance(error, DamagedHistory) and not self._replica.repair.lost_through:
+                    raise  # the next attempt follows the repair
                 logger.error("%s; rebuilding the base snapshot from the storage view", error)
                 await rebuild(self._path, self._view)
                 await self._advance_base(beginning, self._view)
@@ -604,7 +607,8 @@ class Retention:
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "
                     f"{self._log.first_position}"
                 )
-            await run_paced(advance(base, self._log.verified_events(), beginning.position, horizon))
+            events = self._log.verified_events() if base.frontier.position < beginning.position else iter(())
+            await run_paced(advance(base, events, beginning.position, horizon))
             await base.flush_async()
         finally:
             base.close()

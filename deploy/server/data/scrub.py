@@ -104,6 +104,7 @@ class Scrubber:
         self._directory = directory
         self._passes: dict[Place, list[Callable[[], Pass]]] = {}
         self._places: dict[Place, PlaceStatus] = {}
+        self._watched: dict[Place, Callable[[], list[str]]] = {}
         self._tried_at: dict[Place, float] = {}  # on the monotonic clock, in this process
         self._retry_seconds: dict[Place, float] = {}
         self._requested: set[Place] = set()
@@ -119,11 +120,19 @@ class Scrubber:
         self._passes.setdefault(place, []).append(read)
         self._places.setdefault(place, load_places(self._directory).get(place, PlaceStatus(place)))
 
+    def watch(self, place: Place, damage: Callable[[], list[str]]) -> None:
+        """Add the damage that the owner of a place finds between two passes to the status."""
+        self._watched[place] = damage
+
     @property
     def places(self) -> list[PlaceStatus]:
         """Return the state of each place that this node has."""
         busy = {self._reading, *self._requested}
-        return [replace(self._places[each], is_reading=each in busy) for each in PLACES if each in self._places]
+        places = []
+        for status in [self._places[each] for each in PLACES if each in self._places]:
+            damage = dict.fromkeys([*status.damage, *self._watched.get(status.place, list)()])
+            places.append(replace(status, damage=tuple(damage)[: MESSAGES_MAX + 1], is_reading=status.place in busy))
+        return places
 
     def request(self, places: Iterable[Place] = PLACES) -> None:
         """Read those of these places that the node has, from their beginning, soon, and at `REQUESTED_CPU_SHARE`."""

@@ -29,8 +29,8 @@ from frontend.sql.ddl.maintenance.integrity import NAMED_MAX, Integrity, check_i
 from journal.errors import CorruptData
 from journal.event import Event
 from journal.log.event_log import EventLog
-from journal.log.raft_log import RaftLog
 from journal.runtime.host import real_environment
+from journal.runtime.recovery import verify_journal
 from storage.base_snapshot import copy_durably
 from storage.comparison import Difference, apply_all, compare, contents, miscounts
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS
@@ -223,13 +223,7 @@ def replica_problems(view: StorageView) -> list[str]:
 
 
 def _verify(directory: Path, fetch_base: FetchBase | None) -> Report:
-    # Nothing is appended here, so do not grow the newest segment: the node may use a smaller segment size than the
-    # default.
-    log = EventLog(real_environment().disk, str(directory / "journal" / "events"), segment_bytes=0)
-    for _ in log.verify():
-        pass
-    # Opening the Raft log reads and checks every record.
-    RaftLog(real_environment().disk, str(directory / "journal" / "raft"), segment_bytes=0).abandon()
+    log = verify_journal(real_environment().disk, str(directory / "journal"))
     if _has_only_journal(directory, log):
         with closing(log):
             return Report(log.first_position, log.position, 0, 0, log.hash.hex(), has_tables=False, has_view=False)

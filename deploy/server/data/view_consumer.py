@@ -357,6 +357,12 @@ class ViewConsumer:
             await self._regain_tables(first)
 
         try:
+            await replica.repair.require_events(self.view.frontier.position)
+        except CorruptData as error:  # the archive or a peer may have newer tables, although it lacks these events
+            logger.error("%s", error)
+            await self._rebuild()
+
+        try:
             await self._subscribe_view(replica)
         except DamagedView as error:  # an event may read the rows that it changes
             if error.may_be_transient:

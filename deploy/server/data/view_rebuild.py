@@ -21,7 +21,7 @@ from typing import NamedTuple
 from deploy.server.data_directory import salvage_advice
 from journal.durable_files import fsync_directory
 from journal.environment import Disk
-from journal.errors import BorealError, CorruptData, NodeFatal
+from journal.errors import BorealError, CorruptData, DamagedHistory, NodeFatal
 from journal.runtime.replica import Replica
 from storage.base_snapshot import CACHE_BYTES, advance, copy_durably
 from storage.encoding.bounds import Bounds
@@ -104,7 +104,7 @@ def require_match(replica: Replica, path: Path, frontier: Frontier, *, may_be_ah
     elif log.first_position <= position <= log.position and not log.large_behind:
         try:
             logged_ts = log.find("position", position).commit_ts
-        except CorruptData as error:  # the storage view has that event, so the damage must not stop the node
+        except DamagedHistory as error:  # the storage view has that event, so the damage must not stop the node
             logger.warning("could not compare %s with the journal: %s", path, error)
     if position and logged_ts != commit_ts:
         raise JournalMismatch(path.parent, f"{path} and the journal have different transactions at position {position}")
@@ -212,7 +212,9 @@ class ViewRebuilder:
             await run(check_files(path))
         with closing(StorageView(path, bounds=self._bounds, cache_bytes=CACHE_BYTES)) as view:
             await run(view.trim(*self._bounds) if view.bounds != self._bounds else iter(()))
-            after, last = self._require_start(view), self._replica.frontier.position
+            after = self._require_start(view)
+            await self._replica.repair.require_events(after)
+            last = self._replica.frontier.position
             await run(advance(view, self._replica.events.replay(after + 1), last, horizon=0))
             if view.frontier.position < last:
                 raise NodeFatal(f"the replay has ended at position {view.frontier.position} instead of {last}")
@@ -237,7 +239,7 @@ class ViewRebuilder:
                     after = self._require_start(view)
             elif log.first_position > 1:
                 return False
-            await run(None for _ in log.replay(after + 1))
+            await self._replica.repair.require_events(after)
         except CorruptData as error:
             logger.error("%s", error)
             return False

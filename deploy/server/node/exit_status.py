@@ -15,7 +15,7 @@ intervenes.
 EXIT_VIEW = 3
 """The storage view is damaged. The next start rebuilds it from the journal."""
 EXIT_AGAIN = -1
-"""Not a real exit status: the node restarts within the process, using tables that it has received or rebuilt."""
+"""Not a real exit status: the node restarts within the process, to use new tables or to repair its Raft log."""
 EXIT_FAILURE = 4
 """Any other failure: out of memory or descriptors, an unwritable storage view, or a bug. The journal is intact."""
 
@@ -36,6 +36,8 @@ def exit_status(error: BaseException, *, is_member: bool = True) -> int:
         ViewUnavailable,
     )
 
+    if isinstance(error, RestartWanted):
+        return EXIT_AGAIN
     causes = [error]
     while (cause := causes[-1].__cause__) is not None:
         causes.append(cause)
@@ -43,8 +45,6 @@ def exit_status(error: BaseException, *, is_member: bool = True) -> int:
         return EXIT_VIEW
     if any(isinstance(each, CorruptData) for each in causes):
         return EXIT_JOURNAL
-    if isinstance(error, RestartWanted):
-        return EXIT_AGAIN
     if isinstance(error, ViewUnavailable):
         return EXIT_FAILURE
     root = causes[-1]

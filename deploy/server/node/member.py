@@ -15,7 +15,7 @@ import logging
 import time
 from contextlib import closing
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from os.path import abspath
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -52,8 +52,10 @@ from storage.ranges.reports import Overview
 from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
 
 if TYPE_CHECKING:
+    from deploy.server.node.archive_reader import ArchiveReader
     from frontend.services.committer import Committer
     from journal.channel import Endpoint
+    from journal.log.event_log import EventLog
 
 logger = logging.getLogger(__name__)
 
@@ -109,6 +111,8 @@ class Member(JournalPart):
         )
         if context.disk.reserve_bytes:
             replica.space.measure, replica.space.reserve_bytes = context.disk.measure, context.disk.reserve_bytes
+        if config.archive.archive:
+            replica.archived_events = self._archived_events
         self.lifetime = replica.lifetime
         view_opened = time.perf_counter()
         with naming("peer_port", config.node.peer_address[1]):
@@ -133,6 +137,8 @@ class Member(JournalPart):
         if self.view is not None:
             replica.feeds.server.base = self.retention
             self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
+        context.scrubber.add("journal", partial(replica.repair.scrub, context.scrubber.on_loop))
+        context.scrubber.watch("journal", lambda: replica.repair.problems)
         if following is not None:
             self._scrub_tables(following)
         context.disk.unwritten_bytes = partial(self._view_property, "rocksdb.cur-size-all-mem-tables")
@@ -160,8 +166,18 @@ class Member(JournalPart):
         tables = MemberTables(scrubber, following.view, self.retention, following.rebuilder, context.disk, context.fail)
         scrubber.add("tables", tables.read)
         self.retention.suspect_base = partial(scrubber.request, ["tables"])
+        self.replica.repair.on_lost = self.retention.suspect_base
         if following.was_rebuilt:  # the base snapshot is on the same disk
             self.retention.suspect_base()
+
+    @cached_property
+    def _archive_reader(self) -> ArchiveReader:
+        from deploy.server.node.archive_reader import ArchiveReader  # a node starts sooner without it
+
+        return ArchiveReader(self.config)
+
+    async def _archived_events(self, position: int) -> EventLog | None:
+        return await self._archive_reader.fetch_events("position", position)
 
     def _sources(self) -> list[Source]:
         """Return the archive and the other members, from which a storage view can be rebuilt."""

@@ -33,15 +33,17 @@ from deploy.server.keys.directory import kms_key_of, unlock, unlock_for_command
 from deploy.server.node.member import replica_settings
 from frontend.sql.ddl.maintenance.integrity import check_integrity
 from frontend.sql.system_catalog.object_ddl import qualified_name
-from journal.errors import BorealError, CorruptData
+from journal.errors import BorealError, CorruptData, DamagedHistory
 from journal.event import HASH_BYTES, Event
+from journal.log.checkpoint import load_checkpoint
 from journal.log.event_log import FIRST_LSN
 from journal.log.event_records import KIND_HEADER, events_of
 from journal.log.event_segments import SegmentHeader
-from journal.log.segment import scan
+from journal.log.segment import sound_records
 from journal.log.timelines import Timelines, load_timelines
 from journal.runtime import survivor
 from journal.runtime.host import SystemDisk
+from journal.runtime.recovery import restore_small_files
 from journal.runtime.restore_bootstrap import begin_cluster
 from storage.base_snapshot import copy_durably
 from storage.catalog.objects import Table
@@ -157,10 +159,11 @@ class _Salvage:
         shutil.copytree(self._source / "journal", self._journal, copy_function=_copy_readable_sectors)
         has_raft_log = any(self._journal.glob("raft/*.log"))
         try:
+            restore_small_files(SystemDisk(), str(self._journal), load_checkpoint(SystemDisk(), str(self._journal)))
             self.timelines = load_timelines(SystemDisk(), str(self._journal / "events"))
             settings = replace(replica_settings(config, DiskSpace(self._scratch, None)), directory=str(self._journal))
             survivor.complete_events(SystemDisk(), settings)
-        except CorruptData as error:
+        except (CorruptData, DamagedHistory) as error:
             self._note_damage(error)
             has_raft_log = False
         self._last_known = max((event.position for event in self._events() if not event.more), default=0)
@@ -169,16 +172,16 @@ class _Salvage:
             self._last_known = max(self._last_known, self._journal_end)
 
     def _events(self) -> Iterator[Event]:
-        """Yield the events and parts that can be read, in order. A damaged record hides the rest of its segment."""
-        paths = sorted(self._journal.glob("events/events-*.log"))
-        for path in paths:
-            try:
-                with closing(SystemDisk().open(str(path))) as file:
-                    for record in scan(file, str(path), int(path.stem.partition("-")[2]), last=path == paths[-1]):
-                        if record.kind != KIND_HEADER:
-                            yield from events_of(str(path), record, b"")
-            except CorruptData as error:
-                self._note_damage(error)
+        """Yield the events and parts that can be read, in order."""
+        for path in sorted(self._journal.glob("events/events-*.log")):
+            with closing(SystemDisk().open(str(path))) as file:
+                end = 0
+                for record in sound_records(file, str(path), int(path.stem.partition("-")[2])):
+                    if record.offset != end:
+                        self._note_damage(f"{path} at offset {end}: {record.offset - end} bytes are damaged")
+                    end = record.end
+                    if record.kind != KIND_HEADER:
+                        yield from events_of(str(path), record, b"")
 
     def _following(self, frontier: Frontier) -> Iterator[Event]:
         """Yield the events and parts that continue a storage view without a gap. The last may be incomplete."""
