@@ -9,7 +9,7 @@ own storage view and is written at different times, so damage to one leaves the 
 branch, and a node that is short of disk space (`share`).
 
 No query reads it, and it is open only while it applies events. It keeps only the state from which the journal's
-retained history starts: one version of each row. A copy of it replaces a damaged storage view (`restore`), and is sent
+retained history starts: one version of each row. A copy of it replaces a damaged storage view, and is sent
 to members that need events that no member retains. It has the bounds of the node's storage view, so on a member without
 tables it has only the system keys.
 """
@@ -31,7 +31,7 @@ from journal.event import Event
 from storage import steps
 from storage.comparison import contents
 from storage.encoding.bounds import ALL_KEYS, Bounds
-from storage.encoding.versions import failure
+from storage.encoding.versions import failure, is_read_error
 from storage.view import StorageView
 
 CACHE_BYTES = 8 << 20
@@ -40,6 +40,7 @@ STEP_SECONDS = 0.002
 COLLECT_KEYS = 200
 READ_VERSIONS = 1000
 READ_PAUSE_SECONDS = 0.01
+_DISPENSABLE = ("OPTIONS-", "LOG")  # RocksDB writes these anew, whatever they hold
 
 
 def open_base(path: Path, bounds: Bounds = ALL_KEYS) -> StorageView:
@@ -82,25 +83,6 @@ def advance(base: StorageView, events: Iterable[Event], position: int, horizon: 
         yield
 
 
-def restore(base: Path, view: Path) -> None:
-    """Replace the storage view in directory `view` with a copy of the base snapshot in directory `base`.
-
-    The base snapshot holds the state produced by the events removed from the journal. If there is none, the storage
-    view is only deleted.
-
-    A crash during the call leaves either no storage view or the previous one. The next startup then finds that it needs
-    events that have been removed, and calls this function again.
-    """
-    copy = view.with_name(f"{view.name}.new")
-    shutil.rmtree(copy, ignore_errors=True)
-    if base.exists():
-        copy_durably(base, copy)
-    shutil.rmtree(view, ignore_errors=True)
-    if base.exists():
-        copy.rename(view)
-        fsync_directory(view.parent)
-
-
 async def rebuild(base: Path, view: StorageView) -> None:
     """Rebuild a damaged or missing base snapshot from the node's own storage view.
 
@@ -137,7 +119,11 @@ async def share(base: Path, view: StorageView) -> None:
 
 
 def remove_unfinished(base: Path) -> None:
-    """Delete what an interrupted `rebuild` or `share` has left."""
+    """Delete what an interrupted `rebuild` or `share` has left, or finish it if only its last step is missing."""
+    if not base.exists() and base.with_name("base.replaced").exists():
+        for copy in filter(Path.exists, (base.with_name("base.new"), base.with_name("base.links"))):
+            copy.rename(base)
+            fsync_directory(base.parent)
     for name in ("base.links", "base.new", "base.replaced"):
         shutil.rmtree(base.with_name(name), ignore_errors=True)
 
@@ -192,7 +178,11 @@ def copy_durably(source: Path, target: Path) -> None:
     """Copy a directory of files and fsync the copy. Hard links would share any corrupt block."""
     target.mkdir()
     for file in sorted(source.iterdir()):
-        shutil.copyfile(file, target / file.name)
+        try:
+            shutil.copyfile(file, target / file.name)
+        except OSError as error:
+            if not (is_read_error(error) and file.name.startswith(_DISPENSABLE)):
+                raise
         with (target / file.name).open("rb") as copied:
             system.fsync(copied.fileno())
     fsync_directory(target)

@@ -27,7 +27,7 @@ from deploy.control.fleet.identity import ensure_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
-from deploy.control.fleet.monitor import FleetMonitor
+from deploy.control.fleet.monitor import SCRUB, FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
 from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.port import FleetPort
@@ -51,7 +51,7 @@ from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.host_clock import HostClock
 from deploy.control.service.lifecycle import Lifecycle
-from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.maintenance import Maintenance, scrub_problems
 from deploy.control.service.metering import DISK_COPIES, Metering
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
@@ -374,6 +374,10 @@ class FleetHost:
             problems += await self._links.call(host.name, _DIFFERENCES, True)
         except Unavailable:
             has_caught_up = False
+        else:
+            with contextlib.suppress(Unavailable):  # release 0.2.0 does not know the request
+                status.scrub = await self._links.call(host.name, SCRUB, True)
+            problems += [f"host {host.name}: {each}" for each in scrub_problems(status.scrub)]
         if (presence := self._links.present.get(host.name)) is None:
             status.state = "lost" if host.name in self._repair.lost else "silent"
         elif presence.is_stopping or not (has_caught_up or full_disk):

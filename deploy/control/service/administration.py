@@ -18,9 +18,11 @@ from deploy.control.service.bills import PRICES, month_name, month_of
 from deploy.control.service.client import SECONDS_MAX, ServiceError
 from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.host_clock import HostClock
+from deploy.control.service.maintenance import Maintenance, scrub_problems
 from deploy.control.service.metering import Metering
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
+from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.tables import Tables
 from deploy.server.admin.api import SERVICE_SOCKET_NAME
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
@@ -94,18 +96,20 @@ class Administration:
 
     def __init__(
         self,
-        directory: Path,
+        settings: ServiceSettings,
         store: ClusterStore,
         tables: Tables,
         metering: Metering,
+        maintenance: Maintenance,
         override: Override,
         clock: HostClock,
     ) -> None:
         self._clock = clock
-        self._directory = directory
+        self._directory = settings.directory
         self._accounts = store.accounts
         self._tables = tables
         self._metering = metering
+        self._maintenance = maintenance
         self._override = override
 
     async def serve(self, line: bytes) -> bytes:
@@ -121,9 +125,10 @@ class Administration:
         parameters: dict[str, Any]
         match request:
             case ShowDisk():
-                problem = await self._metering.full_disk()
-                warnings = self._metering.warnings() + self._clock.warnings()
-                return {"problems": [problem] if problem else [], "warnings": warnings}
+                full_disk, notes = await self._metering.full_disk(), await self._maintenance.scrub_notes()
+                problems = [*filter(None, [full_disk]), *scrub_problems(notes)]
+                warnings = self._metering.warnings() + self._maintenance.warnings + self._clock.warnings()
+                return {"problems": problems, "warnings": warnings, "scrub": notes}
             case ShowAccounts():
                 return {
                     key: {"use": use, "quotas": quotas(key)} for key, use in self._metering.use_by_account().items()

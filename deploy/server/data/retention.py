@@ -16,9 +16,9 @@ commits, so this may commit an empty transaction.
 clusters share, the largest journal therefore shrinks first. To meet that limit, the member shortens the conflict window
 (`Replica.commit_floor`), and as a last resort invalidates lagging slots.
 
-**With an archive,** events stay until they have been uploaded and read back. If the nodes can read it, its manifests
-replace the base snapshot, the default age limit is a day, and slots and storage nodes that hold too much of the disk
-are left to fetch their events from it.
+**With an archive,** events stay until it has them, and its copy is read back just before they are removed. If the nodes
+can read it, its manifests replace the base snapshot, the default age limit is a day, and slots and storage nodes that
+hold too much of the disk are left to fetch their events from it.
 
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.
@@ -36,7 +36,8 @@ from typing import NamedTuple, Protocol
 
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.space_recovery import SpaceRecovery
-from deploy.server.data.view_consumer import ARCHIVED_NAME, archive_of
+from deploy.server.data.view_consumer import archive_of
+from deploy.server.data.view_rebuild import ARCHIVED_NAME
 from journal.durable_files import replace_file
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
@@ -45,6 +46,7 @@ from journal.runtime.replica import Replica
 from storage.base_snapshot import advance, discard, link_files, open_base, rebuild, remove_unfinished
 from storage.encoding.bounds import ALL_KEYS
 from storage.erasure import erase_view, erased_us
+from storage.file_check import stored_frontier
 from storage.ranges.range_map import DURABLE_EVENTS_MIN, MapFollower, RangeMap
 from storage.store import NEWEST
 from storage.view import StorageView
@@ -67,6 +69,7 @@ ARCHIVED_AGE_US = 86_400_000_000
 ARCHIVE_LOST_SECONDS = 600.0
 """A member whose archive has been unusable for this long creates a base snapshot again."""
 ARCHIVE = "the archive, which does not have these events yet"
+DAMAGED_ARCHIVE = "the archive, whose copy of these events could not be read back"
 SLOT = "a replication slot"
 RECENT = "recent transactions (conflict_window_seconds)"
 BASE_IN_USE = "a backup, `boreal data verify` or another member, which is reading the base snapshot"
@@ -121,6 +124,10 @@ class Archive(Protocol):
     def address_for(self, position: int) -> str: ...
 
     def hurry(self) -> None: ...
+
+    async def confirm_events(self, first: int, last: int) -> bool: ...
+
+    async def confirm_tables(self) -> bool: ...
 
 
 class RetainedEvents(NamedTuple):
@@ -195,6 +202,7 @@ class Retention:
         recovery: Provides the base snapshot when the disk has no room to advance it.
         disk: Limits the journal's size, unless it is None.
         give_up_slots: Starts invalidating the slots that need events from before a timestamp (µs).
+        suspect_base: Starts a check of the base snapshot.
     """
 
     recovery: SpaceRecovery | None = None
@@ -220,6 +228,7 @@ class Retention:
         self._view_retention_us = view_retention_us
         self._slots_lsn = slots_lsn
         self.give_up_slots: Callable[[int], None] = lambda _: None
+        self.suspect_base: Callable[[], None] = lambda: None
         self._held_by = ""
         self._base_lock = asyncio.Lock()
         self._lent_until: dict[str, float] = {}  # by borrower
@@ -459,6 +468,28 @@ class Retention:
                 yield f"the base snapshot, which could not be updated: {error}"
                 await asyncio.sleep(RETRY_SECONDS)
 
+    @property
+    def is_base_in_use(self) -> bool:
+        """Check whether the base snapshot is being updated, or read by another process or member."""
+        return self._base_lock.locked()
+
+    async def repair_base(self, damage: str, require_room: Callable[[], None]) -> None:
+        """Replace the base snapshot with a copy of the storage view if it has `damage`, or is missing or outdated.
+
+        Raises:
+            BorealError, OSError: That has failed, or `require_room` has raised. The base snapshot is unchanged.
+        """
+        async with self._base_lock:
+            first = self._log.first_position
+            if self._view is None or archive_of(self._path.parent) or (first == 1 and not self._path.exists()):
+                return
+            if not damage and (not self._path.exists() or stored_frontier(self._path).position < first - 1):
+                damage = f"{self._path} is missing, or ends before the journal begins"
+            if damage:
+                logger.error("%s; rebuilding the base snapshot from the storage view", damage)
+                require_room()
+                await rebuild(self._path, self._view)
+
     def set_age(self, age_us: int) -> None:
         """Change the age limit of a node that was started with one."""
         self._limits = self._limits._replace(age_us=age_us)
@@ -481,6 +512,8 @@ class Retention:
         """
         if self._base_lock.locked() or not (self._path.exists() or archive_of(self._path.parent)):
             raise NotReady("the base snapshot is busy or does not exist")
+        if borrower in self._lent_until:  # it may have rejected the previous copy as damaged
+            self.suspect_base()
         async with self._base_lock:
             try:
                 path = self._path
@@ -499,8 +532,13 @@ class Retention:
         """Advance the base snapshot to `beginning`. Return True if the events before it can now be removed."""
         if self._view is None:
             return True
+        archive = self.archive
+        if archive is not None and not await archive.confirm_events(self._log.first_position, beginning.position):
+            self._held_by = DAMAGED_ARCHIVE
+            return False
         try:
-            if address := self._archive_for(beginning.position):
+            address = self._archive_for(beginning.position)
+            if archive and address and (address == archive_of(self._path.parent) or await archive.confirm_tables()):
                 await self._rely_on(address, self._view)
                 return True
             if self.recovery and await self.recovery.covers(beginning.position, beginning.lsn - self._log.first_lsn):
@@ -566,13 +604,13 @@ class Retention:
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "
                     f"{self._log.first_position}"
                 )
-            await _run_paced(advance(base, self._log.verified_events(), beginning.position, horizon))
+            await run_paced(advance(base, self._log.verified_events(), beginning.position, horizon))
             await base.flush_async()
         finally:
             base.close()
 
 
-async def _run_paced(work: Iterator[None]) -> None:
+async def run_paced(work: Iterator[None]) -> None:
     """Run `work` step by step, pausing so that it uses about `LOOP_SHARE` of the event loop's time."""
     began = time.monotonic()
     for _ in work:

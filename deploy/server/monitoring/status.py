@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from deploy.server.data.scrub import PlaceStatus
 from journal.runtime.report import ClusterStatus, MemberStatus
 from journal.trusted_time import ClockReport
 from storage.ranges.reports import Overview
@@ -48,14 +49,15 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
             or if that period is still too short.
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
-        backup_at: When this node's backup was last up to date.
-        archive_begins, archive_position, archive_error, archive_progress: See `ArchiveState`.
+        backup_at, backup_read_at: When this node's backup was last up to date, and last read in full by a command.
+        archive_begins, archive_position, archive_error, archive_warning, archive_progress: See `ArchiveState`.
         archive_lag_seconds: The age of the oldest commit that the archive is not known to have.
         kms_key: The KMS key that protects the data directory. Empty if it is not encrypted.
         kind: What the roles make the node (`NodeSettings.kind`). Releases without storage nodes leave it empty.
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
         ranges_unreadable: The number of ranges of which a gateway reaches no serving replica.
         replicas, replica_bytes: The number and size of a storage node's range replicas.
+        scrub: When each place was last read in full, and the damage that remains there.
         clock: What is wrong with this host's clock or with the journal's time.
         problems: Messages about conditions that need an operator's attention.
         storage: The key ranges and the storage nodes, if the cluster has any.
@@ -97,10 +99,12 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""
+    backup_read_at: str = ""
     archive_begins: int | None = None
     archive_position: int | None = None
     archive_lag_seconds: int | None = None
     archive_error: str = ""
+    archive_warning: str = ""
     archive_progress: str = ""
     kms_key: str = ""
     kind: str = ""
@@ -109,6 +113,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     ranges_unreadable: int | None = None
     replicas: int | None = None
     replica_bytes: int | None = None
+    scrub: list[PlaceStatus] = []
     clock: ClockReport = ClockReport()
     problems: list[str] = []
     cluster: ClusterStatus | None = None
@@ -120,6 +125,11 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
 def utc_text(commit_ts: int) -> str:
     """Format a commit timestamp (µs since the Unix epoch) as UTC text. Return "" for 0."""
     return f"{datetime.fromtimestamp(commit_ts / 1e6, UTC):%Y-%m-%d %H:%M:%S} UTC" if commit_ts else ""
+
+
+def scrub_text(place: PlaceStatus) -> str:
+    """Format the time at which a place was last read in full."""
+    return (utc_text(round(place.read_at * 1e6)) or "never") + (" (reading now)" if place.is_reading else "")
 
 
 def fetch_status(url: str, *, ca_file: str | None = None, seconds_max: float = 15.0) -> NodeStatus:
@@ -172,6 +182,7 @@ _LABELS = {
     "refused_per_minute": "write conflicts per minute",
     "refused_for": "table with most conflicts",
     "backup_at": "last backup",
+    "backup_read_at": "backup last read in full",
     "kms_key": "encrypted with key",
     "member": "connected to member",
     "replicas": "range replicas",
@@ -185,11 +196,13 @@ _NOT_LISTED = (
     "clock",
     "cluster",
     "problems",
+    "scrub",
     "storage",
     "member_cluster",
     "stateless_gateways",
     "journal_fills_disk",
     "archive_error",
+    "archive_warning",
     "journal_percent",
     "versions_percent",
     "writes_refused",
@@ -217,6 +230,8 @@ def render(status: NodeStatus) -> RenderableType:
         value = getattr(status, name)
         if name not in _NOT_LISTED and value not in ("", None):
             facts.add_row(_label(name), decimal(value) if name.endswith("_bytes") else _shown(value))
+    for place in status.scrub:
+        facts.add_row(f"{place.place} last read in full", scrub_text(place))
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
     storage = _storage_tables(status.storage) if status.storage is not None else []
     cluster = status.cluster

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
+from deploy.server.data.table_scrub import read_ranges
 from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.client import Client, write_behind
 from journal.errors import NodeFatal
@@ -53,7 +54,13 @@ class StoragePart(Client):
         self.oldest_snapshot = self.storage.oldest_snapshot
         self.reads = ReadServer(self.endpoint, self.storage)
         context.closing.callback(self.reads.close)
+        if config.archive.archive:
+            from deploy.server.node.range_uploader import RangeUploader  # other nodes start sooner without it
+
+            uploader = RangeUploader(self.endpoint, self.storage, config, lambda: context.may_upload)
+            context.closing.push_async_callback(uploader.close)
         await self.storage.start()
+        context.scrubber.add("tables", lambda: read_ranges(context.scrubber, self.storage))
 
     async def join(self) -> None:
         """Wait up to `join_seconds` for a quorum, and as long again until the replicas have caught up."""

@@ -179,6 +179,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
             clock_report=ClockReport,
         ),
         archiver=None,
+        scrubber=SimpleNamespace(places=[]),
         retention=None,
         local_gateways=None,
         memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),
