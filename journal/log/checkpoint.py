@@ -18,6 +18,7 @@ import msgspec
 from journal.disk_files import DISK_FULL, decode_checked, encode_checked, fatal_io, read_file, reading, remove_durably
 from journal.environment import Disk
 from journal.errors import CorruptData
+from journal.log.event_segments import SegmentHeader
 from journal.log.raft_log import LogPoint
 from journal.log.snapshot import NOTHING, Snapshot
 
@@ -33,11 +34,13 @@ class Checkpoint(msgspec.Struct, array_like=True):
     Attributes:
         snapshot: An applied Raft entry, and the end of the event log after it.
         point: A point of the Raft log at or after that entry.
+        beginning: The header of the oldest segment of the event log.
         files: The contents of small files, by their paths within the replica's directory.
     """
 
     snapshot: Snapshot
     point: LogPoint
+    beginning: SegmentHeader | None = None
     files: dict[str, bytes] = msgspec.field(default_factory=dict)
 
 

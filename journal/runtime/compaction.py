@@ -142,7 +142,7 @@ class LogCompactor:
     def checkpoint(self) -> Checkpoint | None:
         """Return what the next fsync of the event log makes durable, or None. No events may be queued."""
         point = self._log.point_after(self._applier.index) if self._is_between_entries else None
-        return Checkpoint(self.snapshot(), point) if point is not None else None
+        return Checkpoint(self.snapshot(), point, self._events.beginning) if point is not None else None
 
     @property
     def removable_through(self) -> int:
@@ -170,6 +170,7 @@ class LogCompactor:
             self._events.write_behind()
             await self._make_durable_in_thread(None, self.checkpoint())
             self._events.remove_before(beginning)
+            self._checkpoint_index = 0  # the checkpoint names the former beginning
 
     async def cut_events(self, cut: EventCut) -> None:
         """Like `remove_events`, for a point within a segment. Also raises OSError if that cannot be copied."""
@@ -184,6 +185,7 @@ class LogCompactor:
             else:
                 copy()
             self._events.end_cut(cut)
+            self._checkpoint_index = 0
 
     def _require_removable(self, beginning: RetentionPoint) -> None:
         if beginning.commit_ts > self.removable_through:

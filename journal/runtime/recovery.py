@@ -35,9 +35,10 @@ from journal.log import snapshot as snapshot_file
 from journal.log import timelines
 from journal.log.checkpoint import Checkpoint, load_checkpoint, write_checkpoint
 from journal.log.event_log import EventLog
+from journal.log.event_segments import begin_log
 from journal.log.raft_log import Loss, RaftLog
 from journal.log.raft_salvage import Entries, SoundEntries
-from journal.log.snapshot import Snapshot, decode_snapshot, load_snapshot, save_snapshot
+from journal.log.snapshot import NOTHING, Snapshot, decode_snapshot, load_snapshot, save_snapshot
 from journal.raft import identity
 from journal.settings import ReplicaSettings
 
@@ -88,12 +89,12 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
         CorruptData: The files are damaged or inconsistent with each other, and no peer can supply what is missing.
     """
     directory = settings.directory
-    disk.make_directory(directory)
+    disk.make_directory(f"{directory}/events")
     checkpoint = load_checkpoint(disk, directory)
     restore_small_files(disk, directory, checkpoint)
     snapshot = load_snapshot(disk, directory)
     if checkpoint.snapshot.raft_index < snapshot.raft_index:  # a catch-up may have replaced its last entry since
-        checkpoint = Checkpoint(snapshot, replace(checkpoint.point, last=(0, 0), is_end=False), checkpoint.files)
+        checkpoint = replace(checkpoint, snapshot=snapshot, point=replace(checkpoint.point, last=(0, 0), is_end=False))
 
     open_log = partial(
         RaftLog, disk, f"{directory}/raft", segment_bytes=settings.raft_segment_bytes, durable=checkpoint.point
@@ -112,12 +113,21 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
         if salvage.problem:
             salvage.require_copy(applied)
 
+    durable = checkpoint.snapshot
+    if durable.position and not any(name.endswith((".log", ".index")) for name in disk.names(f"{directory}/events")):
+        # The whole event log is gone. A single node goes on only if nothing is lost, since a volume may be unmounted.
+        if log is not None and log.first_index == 1 and log.last_index >= durable.raft_index and not snapshot.position:
+            durable = NOTHING
+        elif checkpoint.beginning is not None and not salvage.is_alone:
+            with fatal_io(f"cannot create the event log in {directory}"):
+                begin_log(disk, f"{directory}/events", checkpoint.beginning)
+
     events = EventLog(
         disk,
         f"{directory}/events",
         segment_bytes=settings.event_segment_bytes,
         compressed=settings.events_compressed,
-        durable=checkpoint.snapshot,
+        durable=durable,
         before_truncation=check_entries,
     )
     check_entries(max(snapshot.raft_index, events.raft_index))
@@ -211,7 +221,7 @@ class _Salvage:
         return SoundEntries(self._disk, f"{self._directory}/raft", self._point)
 
     @cached_property
-    def _is_alone(self) -> bool:
+    def is_alone(self) -> bool:
         """Check whether no other voter exists that could have a lost entry."""
         entries, configuration = self._entries, self._durable.configuration
         later = [each for each in entries.indices_of_kind(EntryKind.MEMBERSHIP) if each > self._durable.raft_index]
@@ -226,7 +236,7 @@ class _Salvage:
 
     def require_copy(self, applied: int) -> None:
         """Raise CorruptData if this node is alone, and has lost something that it needs after the entry `applied`."""
-        if not self._is_alone:
+        if not self.is_alone:
             return
 
         entries, applied = self._entries, max(applied, self._durable.raft_index)
@@ -261,7 +271,7 @@ class _Salvage:
         """Durably start a new Raft log with the entries that are needed and sound, and return its snapshot."""
         logger.error("%s; replacing the Raft log with its sound entries", self.problem)
         with fatal_io(f"cannot replace the damaged Raft log in {self._directory}"):
-            return self._replace_alone(events) if self._is_alone else self._replace_in_cluster(events)
+            return self._replace_alone(events) if self.is_alone else self._replace_in_cluster(events)
 
     def _replace_alone(self, events: EventLog) -> Snapshot:
         """Keep the entries after the event log, which `require_copy` has found to be sound."""

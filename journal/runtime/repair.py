@@ -142,6 +142,11 @@ class Repair:
         return [each.problem for sequence, each in self._suspects.items() if each.problem and self._files.get(sequence)]
 
     @property
+    def is_running(self) -> bool:
+        """Check whether a segment of the event log is being checked or repaired."""
+        return self._task is not None
+
+    @property
     def lost_through(self) -> int:
         """Return the position up to which events may be lost for good, or 0."""
         ends = [self._files.get(sequence + 1) for sequence, each in self._suspects.items() if each.problem]

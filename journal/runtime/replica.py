@@ -46,7 +46,6 @@ from journal.environment import Environment
 from journal.errors import NodeFatal
 from journal.event import Outcome, Proposal, Verdict
 from journal.feeds.catch_up import CatchUpMarker
-from journal.log.checkpoint import Checkpoint
 from journal.log.fsync import synchronizer_for
 from journal.proposals.queue import ProposalQueue
 from journal.proposals.transaction_ids import IdMark, TransactionIds
@@ -367,6 +366,7 @@ class Replica:
             or self.driver.is_synchronizing
             or self.forwarder.undecided
             or self.transfer.holding
+            or self.repair.is_running
         ):
             if lifetime.loop.time() > deadline:
                 break
@@ -377,7 +377,7 @@ class Replica:
             self.log.close()
             self._id_mark.close()
             if (checkpoint := self.keeper.checkpoint()) is not None:
-                closed = Checkpoint(checkpoint.snapshot, self.log.end_point)
+                closed = msgspec.structs.replace(checkpoint, point=self.log.end_point)
                 save_checkpoint(self.environment.disk, self.settings.directory, closed)
 
     async def close(self, reason: str) -> None:

@@ -183,17 +183,19 @@ def test_flipped_bit_in_the_raft_log(server: Server, place: str, part: str) -> N
     record = {"first": found[0], "middle": found[len(found) // 2], "last": found[-1]}[place]
     flip(path, record.offset + (5 if part == "header" else HEADER_BYTES + len(record.payload) // 2))
     if (place, part) == ("last", "header"):
-        # A wrong length in the last header looks like a torn write. It is detected because the event log is ahead.
+        # A wrong length in the last header looks like a torn write, and hides whether other records have followed. The
+        # checkpoint knows only if the node has been idle for long enough.
+        (server.data / "journal/checkpoint").unlink()
         refuses_to_start(server, str(path.parent), "event log has applied")
         return
-    refuses_to_start(server, str(path), f"offset {record.offset}")
     report = server.verify()
     assert report["ok"] is False
     assert str(path) in str(report["error"])
+    recovers(server)
 
 
 def test_flipped_bit_in_a_last_record_with_sectors_of_zeros(server: Server) -> None:
-    """The record looks torn, but the event log shows that it was committed."""
+    """The record looks torn, but it was committed, and the event log has it."""
     server.start()
     with server.connect() as connection:
         connection.execute("CREATE TABLE zeros AS SELECT decode(repeat('00', 1500), 'hex')")
@@ -202,7 +204,8 @@ def test_flipped_bit_in_a_last_record_with_sectors_of_zeros(server: Server) -> N
     last = records(path)[-1]
     assert bytes(1500) in last.payload
     flip(path, last.offset + HEADER_BYTES)
-    refuses_to_start(server, str(path.parent), "event log has applied")
+    with server, server.connect() as connection:
+        assert connection.execute("TABLE zeros").fetchall() == [(bytes(1500),)]
 
 
 @pytest.mark.parametrize("place", ["middle", pytest.param("last", marks=pytest.mark.release)])
@@ -211,10 +214,10 @@ def test_flipped_bit_in_the_event_log(server: Server, place: str) -> None:
     found = records(path)
     record = {"middle": found[len(found) // 2], "last": found[-1]}[place]
     flip(path, (record.offset + HEADER_BYTES + record.end) // 2)  # the payload may be compressed
-    refuses_to_start(server, str(path), f"offset {record.offset}")
     report = server.verify()
     assert report["ok"] is False
-    assert str(path) in str(report["error"])
+    assert f"{path} at offset {record.offset}" in str(report["error"])
+    recovers(server)
 
 
 @pytest.mark.parametrize("lost", [pytest.param(1, marks=pytest.mark.release), 3])

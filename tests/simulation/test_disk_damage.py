@@ -206,8 +206,10 @@ def damaged_disks(stopped: Stopped, damages: Sequence[Damage]) -> list[Simulated
     disks = [each.after_crash(Random(0), Loss.NOTHING) for each in [*stopped.disks, stopped.disks[0]]]
     for member, file, kind, place in damages:
         sound = stopped.disks[max(member, 0)]
-        path = path_of(sound, file)
-        if path in disks[member].paths():
+        if kind == "remove all":
+            for path in [each for each in sound.paths() if each.startswith(f"{JOURNAL}/{file}/")]:
+                disks[member].overwrite(path, None)
+        elif (path := path_of(sound, file)) in disks[member].paths():
             offset = round(place * (used_bytes(sound, path) - 1))
             damage(disks[member], path, kind, offset, stopped.older[max(member, 0)][path])
     return disks
@@ -382,6 +384,11 @@ def test_a_node_and_its_archive_have_different_records_damaged() -> None:
     for own, archived in share(list(itertools.product(("flip", "zero", "unreadable"), KINDS[:3])), 4):
         damages = [Damage(0, "middle events", own, 0.2), Damage(ARCHIVE, "middle events", archived, 0.8)]
         expect(REPAIRED, 1, True, *damages, has_archive=True)
+
+
+@pytest.mark.parametrize(("count", "outcome"), [(1, "refused"), (3, "repaired")])
+def test_the_whole_event_log_is_missing(count: int, outcome: str) -> None:
+    expect([outcome], count, True, Damage(0, "events", "remove all"))
 
 
 def test_a_record_without_any_sound_copy_fails_only_its_readers() -> None:

@@ -193,6 +193,7 @@ def test_a_damaged_steward_is_replaced(tmp_path: Path, pattern: str) -> None:
         damaged = fleet.voter_of(first)
         fleet.stop(damaged)
         (fleet.data(damaged) / "clusters" / first["identifier"] / pattern).write_bytes(b"damage")
+        (fleet.data(damaged) / "clusters" / first["identifier"] / "data/journal/checkpoint").unlink()  # its copy
         fleet.start(damaged)
         until(lambda: fleet.run(1, second, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
         fleet.settle()

@@ -105,9 +105,8 @@ def test_three_hosts_rebuild_damaged_members_but_ignore_a_tenants_rows(tmp_path:
         result = CliRunner().invoke(check, [f"--data={directories[0] / 'data'}"])
         assert (result.exit_code, "1 violation" in result.output, "47114711" in result.output) == (0, True, False)
 
-        with min(directories[1].glob("data/journal/raft/raft-*")).open("r+b") as file:
-            file.seek(200)
-            file.write(b"damaged!")
+        for name in ("identity", "checkpoint"):  # the member cannot repair both copies
+            (directories[1] / "data/journal" / name).write_bytes(b"damaged!")
         with fleet.connect(0, cluster) as session, session.transaction():
             until(lambda: 4 in [node.number for node in fleet.placement_of(0, cluster).voters])
             boreal("data", "scrub", "--data", directories[0] / "data")
