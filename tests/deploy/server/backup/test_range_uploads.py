@@ -482,3 +482,33 @@ def test_a_storage_node_without_credentials_for_the_bucket(
         writer = BackupWriter(target := EncryptingTarget(store), site.history.data)
         site.check(writer.take_base(), target)
     assert site.copied_count == (0 if others else 4)
+
+
+@pytest.mark.release
+def test_a_running_node_replaces_the_replica_that_a_base_snapshot_finds_damaged(tmp_path: Path) -> None:
+    def is_placed() -> bool:
+        ranges = fetch_range_locations(cluster.members[0].data).ranges
+        return bool(ranges) and all(len(each.replicas) == 2 for each in ranges)
+
+    def back_up() -> None:
+        done = boreal("backup", archive, "--base", "--data", cluster.members[0].data)
+        assert "took a base snapshot" in done.stderr
+        assert "through this member" not in done.stderr
+
+    archive = tmp_path / "archive"
+    with ScaleOut(tmp_path / "cluster", archive=str(archive)) as cluster:
+        with cluster.gateways[0].connect() as client:
+            client.execute("CREATE TABLE item AS SELECT n AS id, md5(n::text) AS body FROM generate_series(1, 5000) n")
+        until(is_placed)
+        expected = totals(cluster.gateways[0])
+        back_up()
+        chosen = max(cluster.storage_nodes, key=lambda node: node.log.read_text().count("uploaded the range"))
+        with max(chosen.data.glob("ranges/*/*.sst"), key=lambda each: each.stat().st_size).open("r+b") as file:
+            file.write(b"damaged")
+        back_up()
+        until(lambda: "built a replica" in chosen.log.read_text().partition("Corruption")[2])
+    verify(opened(archive), silent)
+    single = Server(tmp_path / "single")
+    assert boreal("restore", archive, "--recent", "--data", single.data).returncode == 0
+    with single:
+        assert totals(single) == expected
