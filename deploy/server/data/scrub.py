@@ -184,6 +184,8 @@ class Scrubber:
 
     async def _scrub(self, place: Place) -> None:
         self._share = REQUESTED_CPU_SHARE if self._requested else CPU_SHARE
+        if place == "archive":
+            self._share /= 2  # a bucket's client spends up to as much again in its own threads
         self._requested.discard(place)
         self._reading = place
 

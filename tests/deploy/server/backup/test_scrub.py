@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -34,7 +36,7 @@ from tests.deploy.control.fleet.fleets import until
 from tests.deploy.server.backup.test_archive import commit, files_of
 from tests.deploy.server.backup.test_backup import _flip, opened, restored, run_boreal, silent
 from tests.deploy.server.backup.test_stuck_archive import copy_random
-from tests.server import Server
+from tests.server import ScaleOut, Server
 
 pytestmark = pytest.mark.xdist_group("archive_scrub")
 
@@ -211,3 +213,35 @@ def test_a_node_repairs_its_archive_and_removes_no_event_that_is_damaged_there(t
         assert "the first transaction" not in CliRunner().invoke(list_backup, [str(path)]).output
         assert read_backup(target).bases
     assert restored(path, tmp_path / "data").position >= position
+
+
+@pytest.mark.release
+def test_any_member_repairs_the_archive(tmp_path: Path) -> None:
+    target = opened(path := tmp_path / "archive")
+    roles = "journal,storage,frontend"
+    with ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles=roles, archive=str(path)) as cluster:
+        commit(cluster.members[0], "CREATE TABLE t (n integer)")
+
+        def damage_and_scrub(member: Server) -> None:
+            position = commit(member)
+            until(lambda: target.items("events") and read_backup(target).segments[-1].last >= position)
+            _flip(path / scrub.read_sound(target)[0].segments[0].name)
+            # A follower repairs nothing until it has opened the archive, which it tries every ten seconds.
+            until(lambda: run_boreal("data", "scrub", "archive", "--data", member.data).returncode == 0)
+            assert spans(scrub.read_sound(target)[0])[0].first == 1
+
+        for member in cluster.members:
+            damage_and_scrub(member)
+    assert restored(path, tmp_path / "data").first == 1
+
+
+@pytest.mark.release
+def test_a_continuous_backup_scrubs_its_target(server: Server, path: Path) -> None:
+    _flip(path / (damaged := read_backup(opened(path)).segments[0].name))
+    words = [sys.executable, "-m", "deploy.cli", "backup", path, "--data", server.data, "--follow", "--every", "0.2"]
+    with subprocess.Popen(words) as follow:
+        try:
+            until(lambda: not (path / damaged).exists())
+        finally:
+            follow.terminate()
+    assert spans(verify(opened(path), silent))[0].first == 1
