@@ -18,6 +18,7 @@ Hot path: `TransactionIds.next` runs once per writing transaction, with one writ
 
 from __future__ import annotations
 
+import logging
 import struct
 import zlib
 from collections.abc import Callable, Iterable
@@ -25,8 +26,11 @@ from typing import Protocol
 
 from journal.disk_files import fatal_io
 from journal.environment import Disk, DiskFile
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import NodeFatal
 from journal.event import FIRST_ORDERED_ID
+from journal.log.segment import ForgivingReader
+
+logger = logging.getLogger(__name__)
 
 NODE_BITS = 10
 """Bits of a transaction id that hold the node number. The other bits are microseconds and last until the year 2112."""
@@ -70,18 +74,27 @@ class TransactionIds:
         after_us: High-water mark of earlier allocators. All new ids have a later timestamp.
         reserve: Durably records that ids up to a timestamp (µs) may have been used. None if ids need not be unique
             across restarts.
+        limit: Returns the latest timestamp that an id should have, whatever the host's clock says. An id from the
+            future would make a search for its transaction begin too late.
     """
 
-    __slots__ = ("_last_us", "_node", "_reserve", "_reserved_us", "_source")
+    __slots__ = ("_last_us", "_limit", "_node", "_reserve", "_reserved_us", "_source", "_wall_us")
 
     def __init__(
-        self, source: TimestampSource, node: int, *, after_us: int = 0, reserve: Callable[[int], None] | None = None
+        self,
+        source: TimestampSource,
+        node: int,
+        *,
+        after_us: int = 0,
+        reserve: Callable[[int], None] | None = None,
+        limit: Callable[[], int] | None = None,
     ) -> None:
         if not 0 <= node <= NODE_MAX:
             raise ValueError(f"node number {node} is not within 0 … {NODE_MAX}")
-        self._source = source
+        self._source, self._wall_us = source, source.wall_us
         self._node = node
         self._reserve = reserve
+        self._limit = limit
         self._last_us = after_us
         self._reserved_us = after_us
 
@@ -92,12 +105,15 @@ class TransactionIds:
 
     def next(self) -> int:
         """Return a new id of at most 63 bits. Errors from `reserve` propagate."""
-        now = self._source.wall_us()
+        now = self._wall_us()
         if now <= self._last_us:
             now = self._last_us + 1
         if now > self._reserved_us and self._reserve is not None:
-            self._reserve(now + _RESERVED_US)
-            self._reserved_us = now + _RESERVED_US
+            if self._limit is not None:  # A clock that is far ahead always gets here.
+                now = max(min(now, self._limit()), self._last_us + 1)
+            if now > self._reserved_us:
+                self._reserve(now + _RESERVED_US)
+                self._reserved_us = now + _RESERVED_US
         self._last_us = now
         return (now << NODE_BITS) | self._node
 
@@ -138,6 +154,7 @@ class TransactionIds:
             blocks: Returns the next block.
         """
         self._source = _Blocks(blocks)
+        self._wall_us = self._source.wall_us
         self._reserve = None
 
 
@@ -182,7 +199,6 @@ class IdMark:
         us: Ids up to this timestamp (µs) may have been used.
 
     Raises:
-        CorruptData: The file is damaged.
         NodeFatal: The file cannot be created.
     """
 
@@ -191,7 +207,7 @@ class IdMark:
         with fatal_io(f"cannot create {self._path}"):
             is_new = _NAME not in disk.names(directory)
             self._file: DiskFile = disk.open(self._path, create=True)
-            content = self._file.read(_SLOTS * _SLOT_BYTES, 0)
+            content = ForgivingReader(self._file).read(_SLOTS * _SLOT_BYTES, 0)
             if is_new or not content.strip(b"\0"):
                 # No id has been allocated under this file yet, because no `write` has completed.
                 self._file.write(bytes(_SLOTS * _SLOT_BYTES), 0)
@@ -200,7 +216,8 @@ class IdMark:
         slots = [content[place * _SLOT_BYTES :][: _SLOT.size] for place in range(_SLOTS)]
         marks = [_read(slot) for slot in slots]
         if not any(marks) and content.strip(b"\0"):
-            raise CorruptData(f"{self._path} at offset 0: checksum mismatch")
+            # Ids follow the clock, so the mark matters only if the clock has gone back too.
+            logger.warning("%s is damaged; transaction ids continue after the last commit timestamp", self._path)
         self.us = max(marks)
         self._next = 1 - marks.index(self.us) if self.us else 0
 

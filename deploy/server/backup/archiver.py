@@ -37,6 +37,7 @@ from deploy.server.config import Config
 from deploy.server.data.scrub import Pass
 from deploy.server.keys.directory import kms_key_of
 from journal.errors import BorealError
+from journal.process_time import expiry_time, trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -142,7 +143,7 @@ class BaseKeeper:
             writer = BackupWriter(other.target, other.directory)  # which refuses the archive of another database
             if self._is_expiry_due:  # first, because the archive may be full
                 self._expire_at = time.monotonic() + self._expire_seconds
-                keep_us = round((time.time() - self._keep_days * DAY_SECONDS) * 1e6)
+                keep_us = round((expiry_time() - self._keep_days * DAY_SECONDS) * 1e6)
                 self._attempt("delete old objects", partial(expire, other.target, keep_us))
                 writer.refresh()
             if self._is_scrub_due(writer):
@@ -176,7 +177,7 @@ class Archiver:
     def __init__(
         self, config: Config, position: Callable[[], int], is_uploader: Callable[[], bool], *, is_hosted: bool = False
     ) -> None:
-        self.state = ArchiveState(current_at=time.time())
+        self.state = ArchiveState(current_at=trusted_time())
         self.request_scrub: Callable[[], object] = lambda: None
         self._config = config
         self._directory = Path(config.node.data_directory)
@@ -218,7 +219,7 @@ class Archiver:
     def lag_seconds(self) -> float:
         """Return the age of the oldest commit that the archive is not known to have."""
         is_behind = (position := self.held_after) is not None and position < self._position()
-        return max(time.time() - self.state.current_at, 0.0) if is_behind else 0.0
+        return max(trusted_time() - self.state.current_at, 0.0) if is_behind else 0.0
 
     def address_for(self, position: int) -> str:
         """Return the archive's address if the tables can be rebuilt from it at `position` or later, or else ""."""
@@ -364,7 +365,7 @@ class Archiver:
                 self._finishing.wait(2 * UPLOAD_SECONDS)
 
     def _step(self, is_last: bool) -> None:
-        now, position, is_passive = time.time(), self._position(), not self._is_uploader()
+        now, position, is_passive = trusted_time(), self._position(), not self._is_uploader()
         writer, repairs = self._writer, self._repairs_wanted
         is_hurried, self._is_hurried = self._is_hurried or is_last, False
         if writer is not None and not is_hurried and writer.has_only_leases(position):

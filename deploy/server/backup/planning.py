@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from deploy.server.backup.listing import Base, Listing, Segment, chain_to, exact_time
 from deploy.server.backup.target import BackupError, NoPath, Unreachable
+from storage.wrong_times import objection_to
 
 
 class RestorePoint(NamedTuple):
@@ -66,6 +67,11 @@ def plan(
     segments = listing.segments
     if not segments:
         raise NoPath("the backup holds no events")
+    if doubt := objection_to(restore_point.commit_ts, listing.wrong_times):
+        raise Unreachable(
+            f"cannot tell which transactions had committed at {exact_time(restore_point.commit_ts)}. {doubt} Use a "
+            "position instead of a time: `boreal data restore --at POSITION`"
+        )
     newest = max(segments, key=lambda segment: segment.last)
     end = listing.end or newest
     if end.last > newest.last and restore_point.includes(newest.last + 1, newest.commit_ts + 1):
