@@ -86,6 +86,7 @@ from journal.errors import BorealError, CorruptData
 from journal.event import decode_event
 from journal.log.event_records import bodies_of
 from journal.log.timelines import Timelines
+from journal.process_time import trusted_time
 from storage.base_snapshot import CACHE_BYTES
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import FIRST_KEY
@@ -620,7 +621,9 @@ class BackupWriter:
         if chain[0].first > 1 and (base is None or base.oldest < chain[0].first - 1):
             return True
         begun = max([begun_ns(each.manifest) for each in self.listing.bases], default=0)
-        if self._needs_event or any(begun_ns(each.manifest) > begun for each in self.listing.damaged_bases):
+        if self._needs_event or any(
+            base is None or each.position > base.position for each in self.listing.damaged_bases
+        ):
             return True
         if begun < self.base_after_ns <= time.time_ns() or (self._is_partial and not (base and base.is_by_range)):
             return True
@@ -642,7 +645,7 @@ class BackupWriter:
         if not self.keep_seconds or (base is not None and newest.last <= base.position):
             return False
         since_us = (base or self.listing.segments[0]).commit_ts
-        return time.time() - since_us / 1e6 > KEEP_SHARE * self.keep_seconds
+        return trusted_time() - since_us / 1e6 > KEEP_SHARE * self.keep_seconds
 
     def take_due_base(self, between: Callable[[], object] = lambda: None) -> None:
         """Take a base snapshot like `take_base` if one is due, or finish the one that was interrupted.

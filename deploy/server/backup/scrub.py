@@ -9,7 +9,6 @@ The name of each object has the checksum of its stored bytes. Functions raise Ba
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Generator
 
 import msgspec
@@ -29,6 +28,7 @@ from deploy.server.backup.listing import (
 from deploy.server.backup.manifests import incomplete_manifests, unused_files
 from deploy.server.backup.prune import describe_unrestorable_end, remove_base, spans
 from deploy.server.backup.target import BackupError, Missing
+from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ PERIOD_SECONDS = 7 * 86_400.0
 
 def is_due(read_at: float) -> bool:
     """Check whether a command should scrub a backup that was last read in full at this Unix time."""
-    return not 0 <= time.time() - read_at < PERIOD_SECONDS
+    return not 0 <= trusted_time() - read_at < PERIOD_SECONDS
 
 
 def read_all(target: EncryptingTarget, *, may_write: bool = True) -> Generator[None, None, Check]:
@@ -66,7 +66,7 @@ def read_all(target: EncryptingTarget, *, may_write: bool = True) -> Generator[N
 
     damaged |= incomplete_manifests(target, damaged)
     target.damaged |= damaged
-    check = Check(time.time(), frozenset(damaged), msgspec.json.encode(mark.with_checksum()))
+    check = Check(trusted_time(), frozenset(damaged), msgspec.json.encode(mark.with_checksum()))
     if may_write:
         write_check(target, check)
         repair_mark(target, mark)

@@ -82,6 +82,7 @@ def test_a_confined_restore_needs_only_keys_of_its_own(tmp_path: Path) -> None:
     service.isolation = Mock(
         backup_targets={"token": str(tmp_path)}, restore_recipients={"token": recipient}, writing_tokens=set()
     )
+    service.store.directory.return_value = tmp_path
     service.isolation.user_id.return_value, target = os.geteuid(), open_target(str(tmp_path))
     for public, secret in ((make_key(service.restore_key_file), own), (for_kms, wrapped)):
         EncryptingTarget(target, [public]).put("saved.age", [content])
