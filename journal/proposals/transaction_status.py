@@ -35,6 +35,7 @@ from typing import Protocol
 from journal.adjudication.state_machine import StateMachine
 from journal.callbacks import result_of
 from journal.clock import HybridClock
+from journal.errors import DamagedHistory
 from journal.event import Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.proposals.queue import ProposalQueue
@@ -84,9 +85,6 @@ async def resolve(journal: Journal, txid: int, *, fences: bool = True) -> Transa
     """Return the outcome of a transaction. With `fences`, an undecided one can then no longer commit.
 
     The duration is bounded by the timeouts of a strong read and of a commit, plus the event log search.
-
-    Raises:
-        CorruptData: The event log is damaged.
     """
     if txid <= 0:
         return TransactionStatus.UNKNOWN  # not a valid transaction id
@@ -152,6 +150,9 @@ class _Search:
         if self._after >= through:
             return False
         events = self._journal.events
-        is_found = await events.committed_ids.contain(self._txid, self._after, through)
+        try:
+            is_found = await events.committed_ids.contain(self._txid, self._after, through)
+        except DamagedHistory:  # the transaction may be in the damaged record
+            is_found = self.is_complete = False
         self.is_complete &= events.retained_after <= self._after  # events may have been removed meanwhile
         return is_found

@@ -127,6 +127,7 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
         error_us: The clock's self-reported error bound; -1 if unknown.
         disk_us: The fsync latency of the Raft log; -1 if unknown.
         room_bytes: The free disk space beyond the reserve (`journal.raft.free_space`).
+        trusted_us: The trusted time as of `wall_us` (`journal.trusted_time`); 0 if it is not confirmed.
     """
 
     number: int
@@ -134,6 +135,7 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
     error_us: int
     disk_us: int = -1
     room_bytes: int = UNLIMITED
+    trusted_us: int = 0
 
 
 class Note(msgspec.Struct, array_like=True, tag=9):
@@ -153,6 +155,7 @@ class History(msgspec.Struct, array_like=True, tag=10):
         starts: The latest starts of its data directory, oldest first (`journal.raft.identity`).
         seen: (directory identity, latest start) that it remembers of the receiver, or (0, 0).
         commit_ts: The commit timestamp (µs) of the event at `end`, or 0.
+        lost: The last entry that its Raft log had before it was damaged, or (0, 0).
     """
 
     end: ChainEnd
@@ -163,6 +166,7 @@ class History(msgspec.Struct, array_like=True, tag=10):
     starts: list[int]
     seen: tuple[int, int]
     commit_ts: int = 0
+    lost: EntryId = (0, 0)
 
 
 SideMessage = (

@@ -60,6 +60,7 @@ class Status(msgspec.Struct, array_like=True):
         is_standby: Whether it has no vote in a cluster with several regions, and so learns of commits late.
         room_bytes: The free disk space of a quorum, beyond its reserve.
         pacing_bytes: As in `journal.raft.free_space`.
+        trusted_us, expiry_us, doubtful_periods: As in `journal.trusted_time`. The times are 0 if it has none.
     """
 
     is_ready: bool
@@ -78,6 +79,9 @@ class Status(msgspec.Struct, array_like=True):
     is_standby: bool = False
     room_bytes: int = 0
     pacing_bytes: int = 0
+    trusted_us: int = 0
+    expiry_us: int = 0
+    doubtful_periods: list[tuple[int, int]] = []
 
 
 class Read(msgspec.Struct, array_like=True):
@@ -191,6 +195,8 @@ class Find(msgspec.Struct, array_like=True, frozen=True):
     through: int
     key: LookupKey
     value: int
+    reads_damage: bool = False
+    """Whether the sender knows `Answer.damage`. Release 0.2.0 would take such an answer for the end of the log."""
 
 
 class Records(msgspec.Struct, array_like=True, frozen=True):
@@ -203,6 +209,7 @@ class Records(msgspec.Struct, array_like=True, frozen=True):
     position: int
     after_lsn: int
     size: int
+    reads_damage: bool = False
 
 
 class Extent(msgspec.Struct, array_like=True, frozen=True):
@@ -216,10 +223,11 @@ class Extent(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Answer(msgspec.Struct, Generic[Found], array_like=True, frozen=True):
-    """The reply to `Find` and `Records`."""
+    """The reply to `Find` and `Records`. If `damage` describes a damaged record, `found` has no meaning."""
 
     extent: Extent
     found: Found
+    damage: str = ""
 
 
 # Answered by `journal.remote.port`.

@@ -19,6 +19,8 @@ other calls to a component further down go through callback attributes that `Rep
 | `Proposer`      | partition detection; routes each proposal                 | `journal.runtime.proposer`    |
 | `LogCompactor`   | event log fsync and Raft log compaction schedule          | `journal.runtime.compaction` |
 | `Feeds`         | catch-up from a peer's event log; serving the local one   | `journal.runtime.feeds`      |
+| `Repair`        | damaged segments, and the search for sound copies         | `journal.runtime.repair`       |
+| `Timekeeper`    | since when this host's clock has been wrong               | `journal.runtime.timekeeper`  |
 | `Driver`        | whether an iteration is due or an fsync is in flight      | `journal.runtime.driver`       |
 
 For restarts, see `journal.runtime.recovery`. DESIGN.md has measurements from tests/journal/bench_commit.py on a 2-core
@@ -44,6 +46,7 @@ from journal.environment import Environment
 from journal.errors import NodeFatal
 from journal.event import Outcome, Proposal, Verdict
 from journal.feeds.catch_up import CatchUpMarker
+from journal.log.checkpoint import Checkpoint
 from journal.log.fsync import synchronizer_for
 from journal.proposals.queue import ProposalQueue
 from journal.proposals.transaction_ids import IdMark, TransactionIds
@@ -83,15 +86,18 @@ from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members, timing_of
 from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
-from journal.runtime.recovery import Recovered, load_fragment, recover
+from journal.runtime.recovery import Recovered, load_fragment, recover, save_checkpoint
+from journal.runtime.repair import ArchivedEvents, Repair
 from journal.runtime.report import ClusterStatus, MemberStatus, role_of
+from journal.runtime.timekeeper import Timekeeper
 from journal.settings import ReplicaSettings as ReplicaSettings
+from journal.trusted_time import TOLERANCE_US
 
 logger = logging.getLogger(__name__)
 
 
 class Replica:
-    """One member of the journal. Only the first four attributes below exist before `start`.
+    """One member of the journal. Only the first five attributes below exist before `start`.
 
     Args:
         environment: Provides the clock, random source, disk and network.
@@ -102,14 +108,15 @@ class Replica:
 
     Attributes:
         name: This node's name.
-        clock: The hybrid clock.
+        clock: The hybrid clock, which also has the trusted time.
+        archived_events: Returns a log that has the event at a position, for repairs. Set it before `start`.
         on_note: Called with each note that another member sent with `broadcast_note`.
         lifetime: The running state. `lifetime.failed` completes with the NodeFatal that stopped the replica.
         transaction_ids: Allocates ids for the transactions that start on this node.
         log, events: The Raft log and the event log.
         machine: The state machine, which adjudicates proposals and publishes events.
         transport, consensus, membership, notification, disks, transfer, forwarder: The Raft layer (`journal.raft`).
-        queue, applier, reads, members, histories, proposer, keeper, feeds, driver: See the module docstring.
+        queue, applier, reads, members, histories, proposer, keeper, feeds, repair, timekeeper, driver: See the table.
         propose, submit, propose_large, begin_large: Shortcuts to the methods of `proposer`.
     """
 
@@ -134,6 +141,7 @@ class Replica:
         self.clock = HybridClock(environment.clock)
         self.space = FreeSpace(settings.name, environment.clock.monotonic)
         self.on_note: Callable[[bytes], object] = lambda data: None
+        self.archived_events: ArchivedEvents | None = None
         self.lifetime = Lifetime(environment.clock.monotonic, self._on_failure)
 
     # ---- startup ----------------------------------------------------------------------------------------------------
@@ -151,7 +159,7 @@ class Replica:
         """
         lifetime, settings = self.lifetime, self.settings
         lifetime.begin()
-        found = recover(self.environment.disk, settings)
+        found = recover(self.environment.disk, settings, has_peers=bool(self._peers))
         self._open(found)
         self.machine.held_position = float("inf") if awaits_subscriber else 0
         joins = (settings.joining and found.is_empty) or found.mark is CatchUpMarker.JOINING
@@ -171,10 +179,11 @@ class Replica:
         disk, settings = self.environment.disk, self.settings
         self.log, self.events, self.machine = found.log, found.events, found.machine
         self.clock.observe(self.events.commit_ts)
+        self.clock.resume(disk, settings.directory, self.environment.boot_id, self.events.commit_ts)
         self._id_mark = IdMark(disk, settings.directory)
         used_us = self._id_mark.us or self.events.commit_ts  # older data directories have no mark
         self.transaction_ids = TransactionIds(
-            self.environment.clock, settings.node, after_us=used_us, reserve=self._reserve_ids
+            self.environment.clock, settings.node, after_us=used_us, reserve=self._reserve_ids, limit=self._id_limit
         )
 
     def _connect(self, base: Configuration, joins: bool) -> None:
@@ -282,8 +291,12 @@ class Replica:
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
         self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed, self.histories.prepare_removal)
         self.feeds = Feeds(core, applier, members, proposer, keeper, self._client_tls)
+        self.repair = Repair(core, applier, members, keeper, self.feeds, self.archived_events)
         synchronizer = (environment.synchronizer or synchronizer_for)(lifetime.loop, log.file)
-        self.driver.drive(core, synchronizer, self.notification, applier, reads, members, proposer, keeper)
+        self.timekeeper = timekeeper = Timekeeper(core)
+        self.driver.drive(
+            core, synchronizer, self.notification, applier, reads, members, proposer, keeper, self.repair, timekeeper
+        )
 
     def _wire_callbacks(self) -> None:
         """Set the callbacks through which components notify the components that depend on them."""
@@ -311,13 +324,19 @@ class Replica:
         transport.on_feed = self.feeds.endpoint.accept
         applier.on_membership = members.on_applied
         applier.on_progress = self.reads.on_progress
+        applier.on_damaged_history = self.repair.suspend_applying
+        self.repair.seal_log, self.repair.commit_nothing = self.seal_log, self.commit_nothing
         applier.start_compaction = self.keeper.begin
         applier.start_fsync = self.keeper.start_fsync
         self.reads.leases.is_fit = self._stores_promptly
+        self.transfer.has_wrong_clock = self.timekeeper.should_not_lead
 
     def _stores_promptly(self) -> bool:
         is_slow = not self.driver.disk_is_idle and self.disks.is_slower(self.name, than=self.leader_name or "")
         return not (is_slow or self.applier.is_suspended or self.transport.is_paused)
+
+    def _id_limit(self) -> int:
+        return self.clock.present_us + TOLERANCE_US
 
     def _reserve_ids(self, through_us: int) -> None:
         try:
@@ -357,6 +376,9 @@ class Replica:
             self.events.close()  # close first: its buffered writes are built from the Raft log
             self.log.close()
             self._id_mark.close()
+            if (checkpoint := self.keeper.checkpoint()) is not None:
+                closed = Checkpoint(checkpoint.snapshot, self.log.end_point)
+                save_checkpoint(self.environment.disk, self.settings.directory, closed)
 
     async def close(self, reason: str) -> None:
         """Stop immediately: answer all waiting callers and stop all work. Data already written is left unchanged."""
@@ -364,6 +386,7 @@ class Replica:
         self.driver.stop()
         self._answer_all(reason)
         self.feeds.stop()
+        self.repair.stop()
         await self.transport.stop()
         await self.feeds.endpoint.close()
         await self.lifetime.ended()
@@ -512,6 +535,7 @@ class Replica:
             is_disk_full=self.space.is_full(name),
             runs_sql=transport.has_gateway if is_self else transport.has_gateway_at(name),
             differs=self.histories.differs(name),
+            clock_ahead_us=self.timekeeper.ahead_us(name),
         )
 
     # ---- non-Raft messages ------------------------------------------------------------------------------------------
@@ -557,9 +581,12 @@ class Replica:
         elif isinstance(message, LeaseReturn):
             self.reads.leases.on_return(name, message)
         elif isinstance(message, ClockQuestion):
-            self.reads.clock_watch.on_probe(name, message, self.disks.report_us(), self.space.measure())
+            disk_us, room_bytes = self.disks.report_us(), self.space.measure()
+            self.reads.clock_watch.on_probe(name, message, disk_us, room_bytes, self.clock.confirmed_us())
         elif isinstance(message, ClockAnswer):
             self.reads.clock_watch.on_reply(name, message)
+            if not self.clock.is_set:
+                self.timekeeper.judge()
             self.members.on_round_trip()
             self.disks.record(name, message.disk_us)
             self.space.record(name, message.room_bytes)

@@ -48,6 +48,7 @@ from deploy.server.backup.listing import (
     EVENTS,
     MARK,
     RANGES,
+    TIMES,
     Base,
     Listing,
     Segment,
@@ -78,12 +79,14 @@ from deploy.server.backup.target import (
     Removed,
     Unreadable,
 )
+from deploy.server.data.wrong_times import load_wrong_times
 from deploy.server.keys.directory import kms_key_of
 from frontend.services.node_leases import is_lease_key
 from journal.errors import BorealError, CorruptData
 from journal.event import decode_event
 from journal.log.event_records import bodies_of
 from journal.log.timelines import Timelines
+from journal.process_time import trusted_time
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import FIRST_KEY
 from storage.view import Frontier
@@ -164,6 +167,7 @@ class BackupWriter:
         self._confirmed: Segment | None = None
         self._is_partial = False
         self._gaps: list[tuple[int, int]] = []
+        self._wrong_times: list[tuple[int, int]] = []
         self.target = target
         target.folder = directory
         self.directory = directory
@@ -271,6 +275,7 @@ class BackupWriter:
             self.refresh()
         count = 0
         place = self._begin()
+        self._put_wrong_times()
         while place is not None and (found := next_segment(self._reader, place)) is not None:
             segment, end = found
             self._put(segment, place, end)
@@ -312,6 +317,14 @@ class BackupWriter:
                         return False
             place = found.place
         return bool(since_us) and place.position >= position
+
+    def _put_wrong_times(self) -> None:
+        """Add the periods with wrong timestamps that the target lacks, so that a restore refuses a time in them."""
+        if (periods := load_wrong_times(self.directory)) != self._wrong_times:
+            listed = read_listing(self.target.items(TIMES)).wrong_times
+            for first_us, last_us in set(periods) - set(listed):
+                self.target.put(f"{TIMES}/{first_us:016d}-{last_us:016d}", [])
+            self._wrong_times = periods
 
     def fill_gaps(self) -> None:
         """Write again the events that the target has lost or damaged, as far as the journal still has them.
@@ -607,7 +620,9 @@ class BackupWriter:
         if chain[0].first > 1 and (base is None or base.oldest < chain[0].first - 1):
             return True
         begun = max([begun_ns(each.manifest) for each in self.listing.bases], default=0)
-        if self._needs_event or any(begun_ns(each.manifest) > begun for each in self.listing.damaged_bases):
+        if self._needs_event or any(
+            base is None or each.position > base.position for each in self.listing.damaged_bases
+        ):
             return True
         if begun < self.base_after_ns <= time.time_ns() or (self._is_partial and not (base and base.is_by_range)):
             return True
@@ -629,7 +644,7 @@ class BackupWriter:
         if not self.keep_seconds or (base is not None and newest.last <= base.position):
             return False
         since_us = (base or self.listing.segments[0]).commit_ts
-        return time.time() - since_us / 1e6 > KEEP_SHARE * self.keep_seconds
+        return trusted_time() - since_us / 1e6 > KEEP_SHARE * self.keep_seconds
 
     def take_due_base(self, between: Callable[[], object] = lambda: None) -> None:
         """Take a base snapshot like `take_base` if one is due, or finish the one that was interrupted.

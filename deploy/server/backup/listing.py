@@ -8,9 +8,10 @@
     bases/POSITION-TIME-BEGUN/manifest-BYTES        a base snapshot: the manifest of all tables at POSITION
     ranges/BEGUN-PART/manifest-BYTES                one part of a base snapshot by range
     ranges/BEGUN/OLDEST-POSITION-TIME-COUNT         the list of those parts, at positions from OLDEST to POSITION
+    times/AFTER-THROUGH                             a period with wrong commit timestamps; it has no contents
 
-These names end with a checksum (`EncryptingTarget.put_checked`). Objects of format 1 have no checksum, BYTES, COUNT or
-compression, and their files are next to each manifest. One backup may have both formats. Release 0.2.0 ignores chunks
+The other names end with a checksum (`EncryptingTarget.put_checked`). Format 1 has no checksum, BYTES, COUNT or
+compression, and its files are next to each manifest. One backup may have both formats. Release 0.2.0 ignores chunks
 of segments, and so takes their event to be missing.
 
 TIME is the commit timestamp of the last event. BEFORE and AFTER are the shortened hash chain values before the first
@@ -38,6 +39,7 @@ BASES = "bases"
 RANGES = "ranges"
 FILES = "files"
 CHECKS = "checks"
+TIMES = "times"
 MANIFEST = "manifest"
 COMPRESSED = ".zst"
 _HASH_DIGITS = 16
@@ -112,6 +114,7 @@ class Listing(NamedTuple):
         spare: An entry for each object with events that no segment uses: a damaged one, a chunk of an incomplete
             segment, or a second copy of a chunk.
         damaged_bases: The base snapshots that are left out of `bases` because they are damaged.
+        wrong_times: The periods whose commit timestamps are wrong (`storage.wrong_times`).
     """
 
     segments: list[Segment]
@@ -120,6 +123,7 @@ class Listing(NamedTuple):
     files: list[Item] = []
     spare: list[Segment] = []
     damaged_bases: list[Base] = []
+    wrong_times: list[tuple[int, int]] = []
 
     @property
     def end(self) -> Segment | None:
@@ -182,6 +186,7 @@ def read_listing(items: Iterable[Item], damaged: Collection[str] = ()) -> Listin
         damaged: Objects that must not be used. A base snapshot is damaged if one of its manifests is among them.
     """
     segments, chunks, spare, shared = [], [], [], []
+    wrong_times = []
     files: dict[str, list[Item]] = {}
     for item in paced(items):
         kind, _, rest = item.name.partition("/")
@@ -194,6 +199,8 @@ def read_listing(items: Iterable[Item], damaged: Collection[str] = ()) -> Listin
                 chunks.append(segment)
             else:
                 segments.append(segment)
+        elif kind == TIMES and (parts := re.fullmatch(r"(\d+)-(\d+)", rest)):
+            wrong_times.append((int(parts[1]), int(parts[2])))
         elif kind == FILES:
             shared.append(item)
         elif kind in (BASES, RANGES):
@@ -211,7 +218,7 @@ def read_listing(items: Iterable[Item], damaged: Collection[str] = ()) -> Listin
     used = {name for segment in joined for name in segment.chunks}
     spare += [chunk for chunk in chunks if chunk.name not in used]
     lost = sorted([base for base in bases if any(item.name in damaged for item in files[base.folder])])
-    return Listing(sorted(segments + joined), sorted(set(bases) - set(lost)), remains, shared, spare, lost)
+    return Listing(sorted(segments + joined), sorted(set(bases) - set(lost)), remains, shared, spare, lost, wrong_times)
 
 
 def _join_chunks(chunks: list[Segment]) -> list[Segment]:
