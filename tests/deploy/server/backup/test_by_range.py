@@ -240,6 +240,7 @@ def test_parts_are_abandoned_only_when_no_new_one_is_written(
     target.remove([history.base.manifest])
     items = target.items(RANGES)
     newest_ns = max(begun_ns(item.name) for item in items)
+    monkeypatch.setattr(prune, "expiry_time", lambda: time.time_ns() / 1e9 + 1)
     for now_ns, left in ((newest_ns - 1, items), (newest_ns + 1, [])):
         monkeypatch.setattr(time, "time_ns", lambda now_ns=now_ns: now_ns + round(prune.REMAINS_SECONDS) * 10**9)
         assert expire(target, 1 << 62) == ([], [])

@@ -387,6 +387,7 @@ def test_a_copy_through_the_member_times_out_only_when_it_stalls(
     assert not sizes
 
 
+@pytest.mark.long
 def test_damage_among_a_views_own_records_is_not_backed_up(tmp_path: Path) -> None:
     with Server(tmp_path / "node") as server, server.connect() as connection:
         connection.execute("CREATE TABLE t (id text PRIMARY KEY, n int)")
