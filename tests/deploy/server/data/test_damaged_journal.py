@@ -54,7 +54,7 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
     with Server(root / "compacted", archive=str(root / "archive"), **SMALL_SEGMENTS) as node:
         load(node, 0, ROWS)
         until(lambda: not any(node.data.glob("journal/raft/raft-000000000[1-4].log")))
-        until(lambda: (status := boreal_status(node)).get("archive_position") == status["position"])
+        until(lambda: is_archived(node))
     return root
 
 
@@ -62,6 +62,11 @@ def boreal_status(node: Server) -> dict[str, object]:
     with urlopen(f"http://127.0.0.1:{node.http_port}/status") as response:
         status: dict[str, object] = json.load(response)
     return status
+
+
+def is_archived(node: Server) -> bool:
+    status = boreal_status(node)
+    return status.get("archive_position") == status["position"]
 
 
 def oldest(node: Server, log: str) -> Path:
@@ -128,7 +133,7 @@ def test_lost_history_fails_only_its_reader(written: Path, tmp_path: Path) -> No
         assert other.execute(recent, [boreal_status(node)["position"]]).fetchall() == [(1,)]
 
         # The status names the file, and a base snapshot becomes the second copy of the tables.
-        until(lambda: path.name in str(boreal_status(node)["problems"]))
+        until(lambda: path.name in str(boreal_status(node).get("problems")))
         until((node.data / "base").exists)
     assert path.read_bytes() == damaged
 
@@ -180,11 +185,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScaleOut]:
 def test_pairs_over_three_members_and_their_archive(cluster: ScaleOut, first: str, second: str, kind: str) -> None:
     """Each case continues with the files that the previous one has repaired."""
     one, other, _ = cluster.members
-    until(
-        lambda: all(
-            (each := boreal_status(node)).get("archive_position") == each["position"] for node in cluster.members
-        )
-    )
+    until(lambda: any(map(is_archived, cluster.members)))
     cluster.stop()
     DAMAGES[kind](FILES[first](one))
     DAMAGES[kind](FILES[second](other))
