@@ -23,7 +23,7 @@ from zlib import crc32
 import msgspec
 
 from frontend.columnar.messages import ColumnFormat, Version, version_bytes
-from journal.errors import CorruptData
+from journal.errors import CorruptData, DamagedHistory
 from journal.value_chunks import ChunkAssembler
 from storage.encoding import keys
 
@@ -137,7 +137,7 @@ class ColumnFiles:
             if not is_known or saved.position > frontier.position:
                 raise ValueError("the journal does not have their snapshot")
             return await self._read_journal(saved, frontier.position, bytes_max)
-        except (OSError, ValueError, IndexError, CorruptData) as error:
+        except (OSError, ValueError, IndexError, CorruptData, DamagedHistory) as error:
             logger.info("the saved columns in %s cannot be used: %s", self.directory / saved.name, error)
             self.saved.pop(saved.storage, None)
             return None

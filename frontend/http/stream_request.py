@@ -21,6 +21,7 @@ from frontend.stream.cursors import Cursor, format_lsn, parse_cursor
 from frontend.stream.jsonlines import WORDS, CommitPoint, Format
 from frontend.stream.selection import OPERATIONS, parse_tables
 from frontend.stream.tail import JournalTailer
+from journal.errors import DamagedHistory
 from journal.log.event_log import FIRST_LSN
 from journal.log.lookup import lsn_of, place_of, position_after, position_at_lsn
 
@@ -214,7 +215,7 @@ def find_begin(
             if unix_us > now_us:
                 raise _invalid(f"from: {text} is in the future")
             position = position_after(log, unix_us)
-        if text != "now" and position < oldest_position(tail) and not _is_archived(tail, position):
+        if text != "now" and _is_expired(tail, position) and not _is_archived(tail, position):
             raise not_retained(tail)
         before = _commit_before(tail, position)
     except IndexError:
@@ -252,6 +253,14 @@ def oldest_position(tail: JournalTailer) -> int:
         return position_after(tail.log, tail.view.horizon)
     except IndexError:
         return tail.log.first_position
+
+
+def _is_expired(tail: JournalTailer, position: int) -> bool:
+    """Check whether a position precedes `oldest_position`."""
+    try:
+        return position < oldest_position(tail)
+    except DamagedHistory:  # a stream that begins after the damage must not fail
+        return 0 < place_of(tail.log, position).commit_ts <= tail.view.horizon
 
 
 def not_retained(tail: JournalTailer) -> HttpError:

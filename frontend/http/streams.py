@@ -41,7 +41,7 @@ from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
 from journal.callbacks import result_of
-from journal.errors import NodeFatal
+from journal.errors import DamagedHistory, NodeFatal
 from journal.process_time import trusted_time
 from storage import waiting
 from storage.before_images import HistoryRemoved
@@ -114,7 +114,7 @@ class StreamEndpoint:
             return refusal.response()
         except SqlError as error:
             return HttpError.of(error).response()
-        except waiting.ReadFailed as error:
+        except (waiting.ReadFailed, DamagedHistory) as error:
             return _unavailable(error).response()
         self._streams.add(stream)
         self._registry.register(process_id, secret, stream)
@@ -141,7 +141,7 @@ class StreamEndpoint:
             raise HttpError("53300", f"this node has reached its limit of {STREAMS_MAX} streams")
 
 
-def _unavailable(error: waiting.ReadFailed) -> HttpError:
+def _unavailable(error: waiting.ReadFailed | DamagedHistory) -> HttpError:
     return HttpError(error.sqlstate, str(error), "Resume from the last cursor, here or at another node.")
 
 
@@ -294,7 +294,7 @@ class Stream:
             error = HttpError("57P01", "this node is stopping: connect to another node")
         elif isinstance(error, SqlError):
             error = HttpError.of(error)
-        elif isinstance(error, waiting.ReadFailed):
+        elif isinstance(error, waiting.ReadFailed | DamagedHistory):
             error = _unavailable(error)
         if error is not None and not isinstance(error, HttpError):
             raise error

@@ -49,7 +49,7 @@ from frontend.stream.webhooks import (
     signature,
 )
 from journal.callbacks import result_of
-from journal.errors import NodeFatal
+from journal.errors import DamagedHistory, NodeFatal
 from journal.event import Proposal, Verdict, Write, WriteKind
 from journal.log.lookup import position_at_lsn
 from storage import waiting
@@ -178,7 +178,7 @@ class WebhookSender:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "fatal error during webhook delivery", "exception": error}
             )
-        except (SqlError, IndexError, HistoryRemoved, waiting.ReadFailed) as error:
+        except (SqlError, IndexError, HistoryRemoved, DamagedHistory, waiting.ReadFailed) as error:
             await self._note(self._webhook.attempts, truncated(str(error)))
         except Exception:
             logger.exception("the sender of webhook %s failed", self._slot.name)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from frontend.offload.background_jobs import BackgroundJob, run_background_job
 from frontend.offload.tasks import TICK
 from frontend.stream.decoder import Decoder
+from journal.errors import DamagedHistory
 from storage import waiting
 from storage.before_images import HistoryRemoved
 
@@ -161,7 +162,7 @@ def _send(
                 yield TICK
             if position > last:
                 break
-    except (IndexError, HistoryRemoved, waiting.ReadFailed):
+    except (IndexError, HistoryRemoved, DamagedHistory, waiting.ReadFailed):
         pass  # The node will hit the same error and can report it.
     if out:
         job.send(b"".join(out))

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from frontend.stream.slots import Slots
 from journal.channel import Kind
-from journal.errors import BorealError
+from journal.errors import BorealError, DamagedHistory
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
@@ -153,7 +153,10 @@ class SlotRetention:
             return self._found.get(slot.confirmed_lsn) or OldestNeededEvent(lsn, 1)
         needed = self._found.get(lsn)
         if needed is None:
-            place = self._log.find("lsn", lsn)
+            try:
+                place = self._log.find("lsn", lsn)
+            except DamagedHistory:  # until the repair, the slot may need any row version since the log's beginning
+                return OldestNeededEvent(lsn, self._log.retained_after + 1)
             if not place.commit_ts:
                 return None
             if len(self._found) >= FOUND_MAX:

@@ -41,7 +41,7 @@ from typing import Protocol
 from journal.configuration import Peer
 from journal.disk_files import fatal_io, read_file, reading, remove_durably, write_file
 from journal.environment import Disk
-from journal.errors import BorealError, CorruptData, DirectoryLost
+from journal.errors import BorealError, CorruptData, DirectoryLost, RestartWanted
 from journal.event import Event
 from journal.feeds.base_transfer import BaseWanted
 from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedMessage, FeedRecords, FeedRefused
@@ -121,6 +121,10 @@ class LaggingMember(Protocol):
         """Make the received events durable and resume Raft replication after `cut`, the last Raft entry they cover."""
         ...
 
+    def end_if_restored(self) -> None:
+        """Raise LogRestored if the member no longer needs a feed, because its damaged Raft log is whole again."""
+        ...
+
 
 class CatchUp:
     """One member's catch-up, which tries the peers round-robin, with a pause between attempts, until it succeeds."""
@@ -167,6 +171,8 @@ class CatchUp:
                         # No peer had a usable base snapshot. One that was unreachable may still retain the events.
                         lacking = 0
             attempt += 1
+            if attempt >= len(sources):  # the peers may all be waiting for a feed too
+                self._member.end_if_restored()
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _base_from(self, peer: Peer) -> None:
@@ -249,6 +255,10 @@ class StillVoter(BorealError):
     """
 
     sqlstate = "58000"
+
+
+class LogRestored(RestartWanted):
+    """A member has got back the entries that its damaged Raft log had lost. It restarts to continue from them."""
 
 
 class NotReady(BorealError):

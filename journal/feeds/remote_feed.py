@@ -36,6 +36,7 @@ from journal.configuration import Configuration, Peer
 from journal.errors import BorealError
 from journal.feeds.base_transfer import BaseEnd, BasePiece, BaseSnapshotProvider, BaseWanted, read_base
 from journal.log.event_log import EventLog, RecordBoundary
+from journal.log.event_segments import SegmentHeader
 from journal.log.lookup import read_batch
 from journal.log.timelines import Timelines
 from journal.raft.membership import Membership
@@ -133,6 +134,7 @@ class FeedServer:
 
     Attributes:
         base: Provides the base snapshot. None on a witness.
+        lost_through: Returns the position up to which events may be lost through damage, or 0.
     """
 
     def __init__(
@@ -155,6 +157,7 @@ class FeedServer:
         self._cut = cut
         self._count = 0
         self.base: BaseSnapshotProvider | None = None
+        self.lost_through: Callable[[], int] = int
         self._requests: dict[Channel, _Requests] = {}
         endpoint.serve(_NEXT, self._on_request)
 
@@ -171,7 +174,7 @@ class FeedServer:
 
     async def _serve(self, channel: Channel, request: FeedRequest, requests: _Requests) -> None:
         events, send = self._events, partial(self._send, channel, requests)
-        refused, begins_later = self._refusal(request), request.position < events.first_position
+        refused, begins_later = self._refusal(request), request.position < self._beginning().next_position
         header = FeedHeader(refused, self._membership.configuration, self._leads(), begins_later, events.timelines)
         requests.get_nowait()(header)
         if refused:
@@ -197,16 +200,22 @@ class FeedServer:
         finally:
             self._count -= 1
 
+    def _beginning(self) -> SegmentHeader:
+        """Return the start of the events that a feed can send. Lost events count as removed, with all earlier ones."""
+        lost_through = self.lost_through()
+        headers = (each.header for each in self._events.files.all if each.may_be_first)
+        return next((each for each in headers if each.next_position > lost_through), self._events.beginning)
+
     def _base_end(self) -> BaseEnd:
-        events, beginning = self._events, self._events.beginning
+        events, beginning = self._events, self._beginning()
         # The receiver must not adjudicate an entry from before the floor that has let this member remove recent events.
-        if events.retained_after > max(events.commit_ts - WINDOWS_KEPT * self._machine.adjudicator.window_us, 0):
+        if beginning.previous_ts > max(events.commit_ts - WINDOWS_KEPT * self._machine.adjudicator.window_us, 0):
             position = max(events.position, beginning.judged_through)
             beginning = msgspec.structs.replace(beginning, judged_through=position)
         return BaseEnd(beginning)
 
     def _refusal(self, request: FeedRequest) -> str:
-        first, last = self._events.first_position, self._machine.frontier.position
+        first, last = self._beginning().next_position, self._machine.frontier.position
         if self._count >= FEEDS_MAX:
             return f"this member is already serving the maximum of {FEEDS_MAX} feeds"
         if request.base in (BaseWanted.FILES, BaseWanted.SYSTEM_FILES):

@@ -25,6 +25,7 @@ from journal.feeds.base_transfer import (
 from journal.feeds.catch_up import (
     CatchUp,
     CatchUpMarker,
+    LogRestored,
     NotReady,
     StillVoter,
     adopt_timelines,
@@ -32,6 +33,7 @@ from journal.feeds.catch_up import (
     write_mark,
 )
 from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedMessage, FeedRefused, FeedServer
+from journal.log.snapshot import load_snapshot
 from journal.raft.messages import Behind
 from journal.runtime.applier import Applier
 from journal.runtime.compaction import LogCompactor
@@ -273,6 +275,21 @@ class Feeds:
         self._consensus.abstains = False
         self._applier.on_progress()
         self._wake()
+
+    def end_if_restored(self) -> None:
+        """Raise LogRestored if a Raft log that has replaced a damaged one continues the events again."""
+        log, events = self._log, self.events
+        if self._joins or not log.obsolete or events.position < events.beginning.judged_through:
+            return
+
+        # A committed entry confirms all earlier ones. The next start also needs the fragments of large transactions.
+        disk, directory = self._environment.disk, self._settings.directory
+        snapshot = load_snapshot(disk, directory)
+        needed = snapshot.staged_from or snapshot.raft_index + 1
+        applied = max(snapshot.raft_index, events.raft_index, 1)
+        if log.first_index < max(needed, 2) and applied < min(self._consensus.committed_index, log.durable_index):
+            remove_mark(disk, directory)
+            raise LogRestored("the Raft log has all entries again, so no feed is needed")
 
     def _begin_after(self, cut: FeedCut) -> None:
         index, log = cut.raft_index, self._log

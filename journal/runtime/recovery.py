@@ -288,7 +288,10 @@ class _Salvage:
 
         save_snapshot(self._disk, self._directory, snapshot)
         before = max(first - 1, 1)
-        entries.write_log((entries.term_at_most(before), before), max(entries.last[1], before), None)
+        # A survivor returns to its cluster unless the operator confirms, and must then know that a vote may be lost.
+        is_whole = not self._is_survivor or (self._is_end_known(applied) and entries.is_vote_known)
+        loss = None if is_whole else Loss(entries.last, applied)
+        entries.write_log((entries.term_at_most(before), before), max(entries.last[1], before), loss)
         return snapshot
 
     def _replace_in_cluster(self, events: EventLog) -> Snapshot:

@@ -156,9 +156,9 @@ class Repair:
         """Start the repairs that are due."""
         self._take_suspects()
         if self._suspects and self._task is None and self._due_suspects():
-            self._task = self._lifetime.spawn(self._guarded(self._repair_due()))
+            self._task = self._lifetime.spawn(self._guarded(self._repair_due))
         if self._log.loss is not None and self._entries_task is None and self._loop.time() > self._entries_due_at:
-            self._entries_task = self._lifetime.spawn(self._guarded(self._fetch_entries()))
+            self._entries_task = self._lifetime.spawn(self._guarded(self._fetch_entries))
         if self._salvaged is not None and not self._log.obsolete:
             self._salvaged = None
 
@@ -168,9 +168,9 @@ class Repair:
             if task is not None and task is not asyncio.current_task():
                 task.cancel()
 
-    async def _guarded(self, work: Coroutine[None, None, None]) -> None:
+    async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            await work
+            await work()
         except Exception as error:
             self._lifetime.fail(error)
 
@@ -506,5 +506,9 @@ class Repair:
             if self._log.first_sequence > segment.sequence:
                 break
             await self.commit_nothing()  # the log always keeps one entry
-            await self._keeper.compact_now()
+            try:
+                await self._keeper.compact_now()
+            except NodeFatal as error:  # after a failed fsync, a later one proves nothing
+                self._lifetime.fail(error)
+                raise
         return self._log.first_sequence > segment.sequence

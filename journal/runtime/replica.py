@@ -325,6 +325,7 @@ class Replica:
         applier.on_progress = self.reads.on_progress
         applier.on_damaged_history = self.repair.suspend_applying
         self.repair.seal_log, self.repair.commit_nothing = self.seal_log, self.commit_nothing
+        self.feeds.server.lost_through = lambda: self.repair.lost_through
         applier.start_compaction = self.keeper.begin
         applier.start_fsync = self.keeper.start_fsync
         self.reads.leases.is_fit = self._stores_promptly

@@ -40,7 +40,7 @@ class _Discarding(EventLog):
 
 
 def survey(disk: Disk, settings: ReplicaSettings) -> tuple[int, int]:
-    """Return the last position and commit timestamp (µs) that `complete_events` would reach. This changes nothing."""
+    """Return the last position and commit timestamp (µs) that `complete_events` would reach, without applying."""
     found = recover(disk, settings, is_survivor=True)
     log, events = found.log, found.events
     machine = StateMachine(_Discarding(events), adjudicator_for(events, settings), partial(load_fragment, log))

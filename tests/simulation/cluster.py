@@ -22,6 +22,7 @@ from journal.configuration import Peer
 from journal.disk_files import read_file, write_file
 from journal.environment import Environment
 from journal.errors import BorealError, DamagedEntry, NodeFatal
+from journal.feeds.catch_up import LogRestored
 from journal.runtime.repair import ArchivedEvents
 from journal.runtime.replica import Replica, ReplicaSettings
 from tests.journal.simulated import Loss, SimulatedDisk, SimulatedSynchronizer
@@ -259,7 +260,7 @@ class SimulatedNode:
         if not process.alive:
             return
         self.cluster.trace(self.name, f"stops with a fatal error: {error}")
-        if not self.expected_failures and not (self.is_damaged and isinstance(error, DamagedEntry)):
+        if not self.expected_failures and not (self.is_damaged and isinstance(error, DamagedEntry | LogRestored)):
             self.cluster.unexpected(f"{self.name} stopped by itself: {error}")
         self.cluster.count("stopped by itself")
         self.crash(Loss.NOTHING)

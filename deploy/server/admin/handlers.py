@@ -39,6 +39,7 @@ from deploy.server.data.checkpoints import LENT_MAX, CheckpointRefused
 from deploy.server.data.restored_ranges import map_writes
 from journal.callbacks import result_of
 from journal.configuration import Change, Member
+from journal.errors import DamagedHistory
 from journal.event import ChainEnd, Outcome, Verdict
 from journal.runtime.replica import Replica
 
@@ -221,7 +222,10 @@ class AdminHandlers:
             return _answer(refusal)
         if replica.events.position < end.position <= replica.frontier.position:
             return _answer("the node is still writing that event; try again later")
-        is_contained = end.position <= replica.frontier.position and replica.events.contains(end)
+        try:
+            is_contained = end.position <= replica.frontier.position and replica.events.contains(end)
+        except DamagedHistory as error:
+            return _answer(str(error))
         return web.Response(body=msgspec.json.encode(Containment(is_contained)))
 
     async def _commit(self, request: web.Request) -> web.Response:

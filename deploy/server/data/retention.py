@@ -70,6 +70,7 @@ ARCHIVE_LOST_SECONDS = 600.0
 """A member whose archive has been unusable for this long creates a base snapshot again."""
 ARCHIVE = "the archive, which does not have these events yet"
 DAMAGED_ARCHIVE = "the archive, whose copy of these events could not be read back"
+DAMAGED_EVENTS = "the repair of damaged events"
 SLOT = "a replication slot"
 RECENT = "recent transactions (conflict_window_seconds)"
 BASE_IN_USE = "a backup, `boreal data verify` or another member, which is reading the base snapshot"
@@ -253,7 +254,10 @@ class Retention:
             return RetainedEvents(0, 0, 0, self._held_by)
         # reading would force a pending large event to be written in one step
         if self._oldest[0] != position and not log.large_behind:
-            self._oldest = position, next(log.read(position)).commit_ts
+            try:
+                self._oldest = position, next(log.read(position)).commit_ts
+            except DamagedHistory:  # the event's time is unknown until it has been repaired
+                return RetainedEvents(position, log.retained_after, log.written_lsn - log.first_lsn, self._held_by)
         return RetainedEvents(*self._oldest, log.written_lsn - log.first_lsn, self._held_by)
 
     @property
@@ -286,6 +290,8 @@ class Retention:
                     await self._free_disk()
             except OSError as error:
                 self._held_by = f"a file that could not be written: {error}"
+            except DamagedHistory as error:
+                self._held_by = f"{DAMAGED_EVENTS}: {error}"
 
     def _archive_for(self, position: int) -> str:
         return "" if self.archive is None else self.archive.address_for(position)
@@ -401,7 +407,10 @@ class Retention:
         async with self._base_lock:
             if log.large_behind or replica.applier.is_suspended:
                 return "events that are still being written"
-            cut = log.cut_before(before_us)
+            try:
+                cut = log.cut_before(before_us)
+            except DamagedHistory as error:
+                return f"{DAMAGED_EVENTS}: {error}"
             if cut is None:
                 return ""
             point = cut.point

@@ -50,7 +50,7 @@ from journal.runtime.replica import Replica
 from storage.base_snapshot import COLLECT_KEYS, copy_durably, discard, open_base, remove_unfinished
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import DamagedView, ViewUnavailable, is_read_error
-from storage.file_check import check_files
+from storage.file_check import check_files, stored_frontier
 from storage.ranges.range_map import RangeMap
 from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
 
@@ -268,6 +268,9 @@ class ViewConsumer:
         except CorruptData as error:
             logger.error("%s", error)
             self._abandon_view()
+            if not self._frontier.position:  # an outdated journal must not replace the sound part of newer tables
+                with suppress(NodeFatal):  # the position is lost too
+                    self._frontier = stored_frontier(self._path)
 
     def _check_files(self) -> None:
         logger.warning("a read of the storage view has failed; checking all its files")

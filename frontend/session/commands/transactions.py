@@ -16,8 +16,8 @@ from frontend.session.state.transaction_modes import MODES
 from frontend.sql.compiler.triggers import NO_ACTION
 from frontend.sql.parser import ast
 from frontend.wire.codec import messages
+from journal.errors import StatementFailed
 from storage.catalog.objects import Table
-from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
@@ -139,7 +139,7 @@ def _begin(client: Client, node: ast.Transaction) -> Generator[Signal, None, str
         client.block.begin(mode_settings(node.modes))
         try:
             yield from apply_as_of(client, node.modes)
-        except (SqlError, ReadFailed, Interrupted):
+        except (SqlError, StatementFailed, Interrupted):
             client.block.rollback()  # the block has not begun
             raise
     return tag

@@ -26,7 +26,7 @@ from frontend.stream.privileges import Permission, require_connect
 from frontend.stream.slots import PROGRESS_SECONDS, Done, Slot, lost, removed
 from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.codec import messages
-from journal.errors import BorealError
+from journal.errors import BorealError, DamagedHistory
 from journal.log.lookup import position_at_lsn
 from storage import waiting
 from storage.before_images import HistoryRemoved
@@ -175,7 +175,7 @@ class WalSender:
             self._connection.resume(error)
         except (IndexError, HistoryRemoved) as error:
             self._connection.resume(removed(self.flushed_lsn, f"{error}."))
-        except waiting.ReadFailed as error:
+        except (waiting.ReadFailed, DamagedHistory) as error:
             self._connection.resume(SqlError(error.sqlstate, str(error), hint=error.hint))
         except BorealError as error:
             self._connection.terminate(SqlError(error.sqlstate, str(error)))

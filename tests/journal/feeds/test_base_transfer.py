@@ -132,6 +132,29 @@ def test_joining_member_receives_the_base_snapshot(is_witness: bool) -> None:
     run(work())
 
 
+def test_a_member_joins_although_all_others_have_lost_an_old_event() -> None:
+    async def work() -> None:
+        cluster = Cluster(3, 4, **OPTIONS)
+        for number in range(3):
+            await cluster.start(number)
+        leader = await cluster.leader()
+        for txid in range(1, 61):
+            assert (await leader.submit(put(txid, leader.frontier.commit_ts, b"%d" % txid, value=BIG))).committed
+        await compact(cluster)
+        for number, replica in cluster.replicas.items():
+            cluster.disks[number].flip(replica.events.files.all[0].path, 1000)
+            replica.feeds.server.base = Keeper(cluster.disks[number])
+
+        joining = await cluster.start(3, joining=True)
+        assert isinstance(await asyncio.wait_for(joining.lifetime.failed, 60), BaseReceived)
+        await cluster.crash(3, Loss.EVERYTHING)
+        assert begin_with_received(cluster.disks[3])
+        await is_like_the_others(cluster, await cluster.start(3, joining=True))
+        await cluster.stop()
+
+    run(work())
+
+
 def test_a_loan_ends_when_its_borrower_has_fetched_the_events() -> None:
     async def work() -> None:
         cluster = Cluster(3, **OPTIONS)

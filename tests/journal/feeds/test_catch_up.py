@@ -647,6 +647,9 @@ class StaleFeed:
     def take_records(self, events: list[Event]) -> None:
         raise AssertionError(events)
 
+    def end_if_restored(self) -> None:
+        pass
+
     def require_room(self) -> None:
         raise AssertionError
 

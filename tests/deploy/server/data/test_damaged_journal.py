@@ -13,14 +13,17 @@ import time
 from collections.abc import Callable, Iterator
 from itertools import combinations_with_replacement, product
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import psycopg
 import pytest
 from click.testing import CliRunner
 
+from deploy.server.data.retention import CHECK_SECONDS
 from deploy.server.data.view_consumer import mark_damaged
 from deploy.tools.cli.main import main
+from storage.maintenance import COLLECT_SECONDS
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
 from tests.deploy.server.data.damage import (
     ROWS,
@@ -218,3 +221,35 @@ def test_a_sleeping_cluster_wakes_with_two_damaged_raft_logs(tmp_path: Path) -> 
         assert fleet.run(1, second, "SELECT count(*) FROM t") == [(10,)]
         assert fleet.run(0, first, "INSERT INTO t VALUES (10, '') RETURNING id") == [(10,)]
         assert (fleet.nodes_of(first), fleet.status().problems) == (nodes, [])
+
+
+@slow
+def test_background_work_and_streams_outlast_the_loss_of_the_oldest_events(tmp_path: Path) -> None:
+    node = Server(
+        tmp_path, retention_hours="1", journal_retention_hours="1", conflict_window_seconds="1", **SMALL_SEGMENTS
+    )
+    with node:
+        with node.connect() as connection:
+            connection.execute("SELECT pg_create_logical_replication_slot('lagging', 'pgoutput')")
+        load(node, 0, ROWS)
+        until(lambda: not any(node.data.glob("journal/raft/raft-000000000[1-4].log")))
+    min(node.data.glob("journal/events/*.log")).unlink()
+
+    with node, node.connect() as connection:
+        assert boreal_status(node)["journal_begins"] == 1
+        assert connection.execute("SELECT slot_name FROM pg_replication_slots").fetchall() == [("lagging",)]
+        try:
+            with urlopen(f"http://127.0.0.1:{node.http_port}/v1/stream?from=beginning") as response:
+                answer = response.read()
+        except HTTPError as error:
+            answer = error.read()
+        assert b'"XX001"' in answer
+        recent = boreal_status(node)["position"]
+        urlopen(f"http://127.0.0.1:{node.http_port}/v1/stream?from={recent}").close()
+
+        # Retention and the collection of row versions look at the oldest event and at the slot every few seconds.
+        time.sleep(max(CHECK_SECONDS, COLLECT_SECONDS) + 1)
+        boreal("data", "history", "erase", "--before", "now", "--yes", "--expire-slots", "--data", node.data)
+        assert history_count(node) == 0
+        assert rows_of(node) == expected()
+        until(lambda: not boreal_status(node).get("problems"))

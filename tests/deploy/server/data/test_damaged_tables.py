@@ -129,6 +129,17 @@ def test_an_older_or_foreign_journal_is_refused(
 
 
 @slow
+def test_an_older_journal_does_not_replace_tables_that_cannot_be_opened(written: Path, tmp_path: Path) -> None:
+    node = copy_of(written, "whole", tmp_path)
+    shutil.rmtree(node.data / "journal")
+    shutil.copytree(written / "whole-old/data/journal", node.data / "journal")
+    truncate(largest(node.data / "view"))
+    tables = fingerprint(node.data / "view", "*.sst")
+    assert refusal(node)[0] == EXIT_JOURNAL
+    assert fingerprint(node.data / "view", "*.sst") == tables
+
+
+@slow
 def test_a_base_snapshot_ahead_of_the_journal_is_kept(written: Path, tmp_path: Path) -> None:
     node = copy_of(written, "whole-old", tmp_path)
     shutil.rmtree(node.data / "view")
