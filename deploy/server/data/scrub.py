@@ -105,6 +105,7 @@ class Scrubber:
         self._passes: dict[Place, list[Callable[[], Pass]]] = {}
         self._places: dict[Place, PlaceStatus] = {}
         self._watched: dict[Place, Callable[[], list[str]]] = {}
+        self._watched_counts: dict[Place, int] = {}  # at the end of the latest pass
         self._tried_at: dict[Place, float] = {}  # on the monotonic clock, in this process
         self._retry_seconds: dict[Place, float] = {}
         self._requested: set[Place] = set()
@@ -186,6 +187,8 @@ class Scrubber:
     def _is_due(self, place: Place) -> bool:
         known = self._places[place]
         is_troubled = bool(known.damage or known.error)
+        if len(self._watched.get(place, list)()) < self._watched_counts.get(place, 0):
+            return True  # damage that the pass has recorded has been repaired or removed since
         if place in self._tried_at:
             return time.monotonic() - self._tried_at[place] >= self._retry_seconds.get(place, PERIOD_SECONDS)
         # A time in the future comes from a wrong clock, and says nothing about the last pass.
@@ -216,6 +219,7 @@ class Scrubber:
         earlier_seconds = self._retry_seconds.pop(place, RETRY_SECONDS / 2)
         if status.damage or status.error:
             self._retry_seconds[place] = min(2 * earlier_seconds, PERIOD_SECONDS)
+        self._watched_counts[place] = len(self._watched.get(place, list)())
         self._places[place], self._tried_at[place], self._reading = status, time.monotonic(), None
 
     def _read(self, place: Place) -> PlaceStatus:
