@@ -210,8 +210,7 @@ async def _serve(
             await joined
             await router.run(pg_sockets)
 
-        tasks = [spawn(route()), spawn(stop.wait()), spawn(metering.run()), spawn(metering.ledger.run())]
-        tasks.append(spawn(clock.run()))
+        tasks = [spawn(work) for work in (route(), stop.wait(), metering.run(), metering.ledger.run(), clock.run())]
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)
