@@ -223,7 +223,7 @@ def test_a_sleeping_cluster_wakes_with_two_damaged_raft_logs(tmp_path: Path) -> 
         assert (fleet.nodes_of(first), fleet.status().problems) == (nodes, [])
 
 
-@slow
+@release
 def test_background_work_and_streams_outlast_the_loss_of_the_oldest_events(tmp_path: Path) -> None:
     node = Server(
         tmp_path, retention_hours="1", journal_retention_hours="1", conflict_window_seconds="1", **SMALL_SEGMENTS
@@ -252,4 +252,4 @@ def test_background_work_and_streams_outlast_the_loss_of_the_oldest_events(tmp_p
         boreal("data", "history", "erase", "--before", "now", "--yes", "--expire-slots", "--data", node.data)
         assert history_count(node) == 0
         assert rows_of(node) == expected()
-        until(lambda: not boreal_status(node).get("problems"))
+        assert boreal("data", "scrub", "journal", "--data", node.data)["problems"] == []

@@ -69,6 +69,22 @@ def test_only_overdue_places_are_read_after_a_restart(tmp_path: Path, age_days: 
     asyncio.run(work())
 
 
+def test_damage_leaves_the_status_soon_after_its_owner_has_repaired_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scrub, "CHECK_SECONDS", 0.01)
+    damage = ["x"]
+
+    async def work() -> None:
+        async with running(tmp_path, {"journal": lambda: finding(*damage)()}) as scrubber:
+            scrubber.watch("journal", damage.copy)
+            await until(lambda: scrubber.places[0].read_at)
+            damage.clear()
+            await until(lambda: not scrubber.places[0].damage)
+
+    asyncio.run(work())
+
+
 def test_a_pass_that_fails_has_not_read_its_place(tmp_path: Path) -> None:
     def read() -> Pass:
         yield
