@@ -33,7 +33,7 @@ from deploy.server.backup.create import BackupWriter, require_mark
 from deploy.server.backup.encryption import EncryptingTarget, parse_identities
 from deploy.server.backup.listing import RANGES, Listing, Segment, begun_ns, reaches_by_range, read_listing
 from deploy.server.backup.paths import try_paths
-from deploy.server.backup.planning import RestorePoint, plan_or_base
+from deploy.server.backup.planning import RestorePoint, plan_or_base, require_known_time
 from deploy.server.backup.restore import restore, restore_base_only
 from deploy.server.backup.shares import restore_member, restore_share
 from deploy.server.backup.target import BackupError, BeforeFirstEvent, DirectoryTarget, Unreachable, open_target
@@ -42,6 +42,7 @@ from deploy.server.confinement import enter_from_environment
 from deploy.server.data.branches import BranchError, update_branches
 from deploy.server.data.erasure import load_finished
 from deploy.server.data.view_consumer import archive_of
+from deploy.server.data.wrong_times import load_wrong_times
 from deploy.server.keys.directory import unlock_for_command
 from deploy.server.keys.fscrypt import read_wrapped_key, remove_key
 from journal.durable_files import fsync_directory
@@ -121,7 +122,7 @@ def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
         listing = read_listing(archive.items(""))
         newest = max(listing.segments, key=lambda each: each.last, default=None)
         if newest and newest.last >= position and (not needs_base or reaches_by_range(listing, newest.last)):
-            return _point_at(order.timestamp_us, newest)
+            return _point_at(order, newest)
         if waited_seconds == LEASES_SECONDS and not (newest and newest.last >= position):
             commit_nothing(source)  # the member defers an upload that would have only its gateways' leases
         time.sleep(1)
@@ -132,8 +133,10 @@ def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
     raise (BackupError if is_stalled else ControlError)(message)
 
 
-def _point_at(timestamp_us: int | None, newest: Segment) -> RestorePoint:
-    """Return the point to restore from a backup that has all the source's commits. None stands for the present."""
+def _point_at(order: CopyOrder, newest: Segment) -> RestorePoint:
+    """Return the point to restore from a backup that has all the source's commits. Raises Unreachable."""
+    if (timestamp_us := order.timestamp_us) is not None:  # a commit with an earlier timestamp may have come later
+        require_known_time(timestamp_us, load_wrong_times(Path(order.source_directory)))
     if timestamp_us is None or timestamp_us >= newest.commit_ts:
         return RestorePoint(position=newest.last)
     return RestorePoint(commit_ts=timestamp_us)
@@ -164,7 +167,7 @@ def _copy_member(order: CopyOrder, config: Config) -> None:
         raise ControlError("the source has restarted")
     if writer.newest is None:
         return
-    point = _point_at(order.timestamp_us, writer.newest)
+    point = _point_at(order, writer.newest)
     restore(target.with_kms_keys(), config, point, is_recent=False, progress=lambda *_: None)
 
 

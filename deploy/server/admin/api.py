@@ -185,9 +185,14 @@ class Inquiry(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Position(msgspec.Struct):
-    """The journal's current position. The event log files may reach it slightly later."""
+    """The journal's current position. The event log files may reach it slightly later.
+
+    Attributes:
+        lost_through: The position up to which the event log has damage that could not be repaired, or 0.
+    """
 
     position: int
+    lost_through: int = 0
 
 
 class RangeLocation(msgspec.Struct):
@@ -408,8 +413,13 @@ def commit_nothing(directory: Path) -> None:
 
 def fetch_position(directory: Path) -> int:
     """Return the journal position of the node running in `directory`. Raise ControlError if there is none."""
+    return fetch_journal_state(directory).position
+
+
+def fetch_journal_state(directory: Path) -> Position:
+    """Return `fetch_position` together with what the journal has lost. Raises ControlError."""
     with _post(directory, "position", Inquiry(), SECONDS_MAX) as response:
-        return msgspec.json.decode(response.read(), type=Position).position
+        return msgspec.json.decode(response.read(), type=Position)
 
 
 def fetch_range_locations(directory: Path) -> RangeLocations:

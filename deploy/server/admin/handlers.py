@@ -171,7 +171,8 @@ class AdminHandlers:
 
     async def _position(self, request: web.Request) -> web.Response:
         await self._decode_request(request, Inquiry)
-        return web.Response(body=msgspec.json.encode(Position(self._control.position())))
+        lost_through = 0 if (replica := self._control.replica) is None else replica.repair.lost_through
+        return web.Response(body=msgspec.json.encode(Position(self._control.position(), lost_through)))
 
     async def _picture(self, request: web.Request) -> web.Response:
         await self._decode_request(request, Inquiry)

@@ -32,6 +32,7 @@ from deploy.server.backup.manifests import is_base_intact
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.prune import expire
 from deploy.server.backup.status_file import DAY_SECONDS, recorded_address, without_secrets, write_record
+from deploy.server.backup.target import Removed
 from deploy.server.backup.threads import PacedThread, finish
 from deploy.server.config import Config
 from deploy.server.data.scrub import Pass, Place
@@ -360,7 +361,7 @@ class Archiver:
             except Exception as error:
                 self._writer = None  # the next one examines what a failed request has left
                 if not self._stopped.is_set():
-                    if isinstance(error, CorruptData) and not self.state.error:
+                    if isinstance(error, CorruptData | Removed) and not self.state.error:
                         self.request_scrub("journal")  # which repairs the record
                     message = _report("update the archive", error, self.state.error)
                     self.state = self.state._replace(first=0, position=0, error=message)  # it may have been deleted
@@ -382,6 +383,7 @@ class Archiver:
             writer.refresh()
         if not is_passive:
             writer.base_after_ns = self._base_after_ns
+            writer.put_wrong_times()  # the member may note a period after its event has been uploaded
             if position and writer.newest is None:
                 writer.advance_to_now()
             elif writer.newest is not None and position > writer.newest.last:

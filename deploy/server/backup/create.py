@@ -36,6 +36,7 @@ from deploy.server.admin.api import (
     ControlError,
     borrow_checkpoint,
     commit_nothing,
+    fetch_journal_state,
     fetch_position,
     keep_awake,
     read_control_file,
@@ -44,6 +45,7 @@ from deploy.server.backup.checks import Check, read_check
 from deploy.server.backup.encryption import KEYS, SUFFIX, EncryptingTarget
 from deploy.server.backup.journal_reader import BEHIND_SECONDS_MAX, JournalReader, RecordBoundary
 from deploy.server.backup.listing import (
+    AHEAD_NS_MAX,
     BASES,
     EVENTS,
     MARK,
@@ -175,7 +177,9 @@ class BackupWriter:
         self._places: dict[int, RecordBoundary] = {}  # start of each segment written by this process
         self._place: RecordBoundary | None = None  # at or just before the end of the target
         self._is_known = True  # whether a running node confirmed that the target belongs to this database
+        self._lost_through = 0
         self._agree_on_database()
+        self.skip_lost_events()
         mark = decode_mark(target)
         self._database, self._timelines = mark.database, mark.timelines
         self._require_timeline()
@@ -209,6 +213,15 @@ class BackupWriter:
                 f"{self.target} holds the backup of {mark.database!r}, but this database is {database!r}: it needs a "
                 "target of its own, even if it was restored from that backup"
             )
+
+    def skip_lost_events(self) -> None:
+        """Ask the node which events it has failed to repair. They then count as removed, so a base snapshot follows."""
+        with suppress(ControlError):  # without the node's word, damage remains an error
+            state = fetch_journal_state(self.directory)
+            if state.lost_through >= state.position > 0 and not self.is_passive:
+                commit_nothing(self.directory)  # a backup cannot continue without a later event
+            self._reader.skip_through(state.lost_through)
+            self._lost_through = state.lost_through
 
     def _require_timeline(self) -> None:
         """Raise OtherHistory if the data directory is on a different timeline than the target.
@@ -273,9 +286,27 @@ class BackupWriter:
         """
         if self.is_listing_older(RELIST_SECONDS):
             self.refresh()
-        count = 0
-        place = self._begin()
-        self._put_wrong_times()
+        self.put_wrong_times()
+        before = self.newest.last if self.newest is not None else 0
+        count = self._put_until_damage() if before < self._lost_through else 0
+        count += self._put_new_events()
+        if self.tidies_itself:
+            self.tidy()
+        return count
+
+    def _put_until_damage(self) -> int:
+        """Write the sound events that precede the lost ones, and return their number."""
+        self._reader.skip_through(0)
+        try:
+            return self._put_new_events()
+        except (CorruptData, Removed) as error:
+            logger.warning("the backup skips to position %d: %s", self._lost_through + 1, error)
+            return 0
+        finally:
+            self._reader.skip_through(self._lost_through)
+
+    def _put_new_events(self) -> int:
+        count, place = 0, self._begin()
         while place is not None and (found := next_segment(self._reader, place)) is not None:
             segment, end = found
             self._put(segment, place, end)
@@ -287,8 +318,6 @@ class BackupWriter:
                 break
         if place is not None:
             self.fill_gaps()
-        if self.tidies_itself:
-            self.tidy()
         return count
 
     def _is_large_event_at(self, place: RecordBoundary) -> bool:
@@ -318,9 +347,10 @@ class BackupWriter:
             place = found.place
         return bool(since_us) and place.position >= position
 
-    def _put_wrong_times(self) -> None:
+    def put_wrong_times(self) -> None:
         """Add the periods with wrong timestamps that the target lacks, so that a restore refuses a time in them."""
-        if (periods := load_wrong_times(self.directory)) != self._wrong_times:
+        if (periods := load_wrong_times(self.directory)) and periods != self._wrong_times:
+            self._check_target()
             listed = read_listing(self.target.items(TIMES)).wrong_times
             for first_us, last_us in set(periods) - set(listed):
                 self.target.put(f"{TIMES}/{first_us:016d}-{last_us:016d}", [])
@@ -382,6 +412,8 @@ class BackupWriter:
     def refresh(self) -> None:
         """List the target again, and read back what its last writer may not have. Raises BackupError."""
         target, earlier, excluded = self.target, set(self.listing.segments), set[str]()
+        if self._lost_through:  # a copy may have been found since
+            self.skip_lost_events()
         self.check = read_check(target)
         target.damaged |= self.check.damaged
         for attempt in itertools.count():  # each one excludes an object
@@ -401,7 +433,7 @@ class BackupWriter:
         self.kms_keys = target.kms_keys() if kms_key_of(self.directory) else ()
         self.is_readable = bool(self.kms_keys) or not target.recipients
         self.listed_at, self.has_written = time.monotonic(), False
-        self._gaps = lost_events(self.listing)
+        self._gaps, self._wrong_times = lost_events(self.listing), []  # the target may have lost those too
 
     def _set_segments(self, listing: Listing, segments: list[Segment]) -> None:
         """Replace `listing`, with those of the segments that no other contains. The caller holds the lock."""
@@ -619,16 +651,22 @@ class BackupWriter:
         chain = chain_to(self.listing.segments, newest.last)
         if chain[0].first > 1 and (base is None or base.oldest < chain[0].first - 1):
             return True
-        begun = max([begun_ns(each.manifest) for each in self.listing.bases], default=0)
         if self._needs_event or any(
             base is None or each.position > base.position for each in self.listing.damaged_bases
         ):
             return True
-        if begun < self.base_after_ns <= time.time_ns() or (self._is_partial and not (base and base.is_by_range)):
+        is_requested = self._last_begun_ns < self.base_after_ns <= time.time_ns()
+        if is_requested or (self._is_partial and not (base and base.is_by_range)):
             return True
         position, base_bytes = (base.position, base.byte_count) if base is not None else (0, 0)
         behind = sum([segment.byte_count for segment in chain if segment.last > position])
         return behind > max(BASE_BYTES_MIN, base_bytes)
+
+    @property
+    def _last_begun_ns(self) -> int:
+        """Return when the latest base snapshot was begun, or 0. A name in the future is from a wrong clock."""
+        times_ns, now_ns = [begun_ns(base.manifest) for base in self.listing.bases], time.time_ns()
+        return max([each for each in times_ns if each <= now_ns + AHEAD_NS_MAX], default=0)
 
     @property
     def _needs_event(self) -> bool:
@@ -710,7 +748,7 @@ class BackupWriter:
         """Return the noted parts that the target still has, unless they are too old to be of use."""
         notes.seek(0)
         parts, stored = [], set(list_manifests(self.target, RANGES))
-        after_ns = max([self.base_after_ns, *[begun_ns(base.manifest) for base in self.listing.bases]])
+        after_ns = max(self.base_after_ns, self._last_begun_ns)
         first = chain_to(self.listing.segments, self.newest.last)[0].first if self.newest else 1
         with suppress(msgspec.DecodeError):  # a crash has cut the last line
             for line in notes.read().splitlines():

@@ -67,6 +67,7 @@ class JournalReader:
     def __init__(self, directory: Path) -> None:
         self._disk = SystemDisk()
         self._directory = str(directory / "journal" / "events")
+        self._first_sequence = 0
         if not self._disk.names(self._directory):
             raise BackupError(
                 f"{directory} holds no journal; name the node's data directory with --data. Gateways and storage nodes "
@@ -76,6 +77,21 @@ class JournalReader:
     def timelines(self) -> Timelines:
         """Read the history of restores that led to this journal. Raise CorruptData if it is damaged."""
         return load_timelines(self._disk, self._directory)
+
+    def skip_through(self, position: int) -> None:
+        """Treat the segments with events up to a position as removed, and never read them. 0 undoes that.
+
+        Raises:
+            CorruptData, Removed: The header of a later segment cannot be read.
+        """
+        first, numbers = 0, self._numbers() if position else []
+        for number in reversed(numbers):
+            if (header := self._header(number, is_newest=number == numbers[-1])) is not None:
+                if header.next_position > position and not header.open_part:
+                    first = number
+                if header.next_position <= position + 1:
+                    break
+        self._first_sequence = first
 
     def first_position(self) -> int:
         """Return the oldest position that the journal retains."""
@@ -122,7 +138,8 @@ class JournalReader:
         if position + 1 < self.first_position():  # its offset may be in the padding of a cut
             raise Removed(f"position {position + 1} is not retained")
         while True:
-            is_newest = not self._exists(sequence + 1)
+            # A missing segment must not look like the end of the log.
+            is_newest = not self._exists(sequence + 1) and sequence >= max(self._numbers(), default=0)
             for record in paced(self._records(sequence, offset, is_newest=is_newest)):
                 offset = record.end
                 path = self._path(sequence)
@@ -206,19 +223,26 @@ class JournalReader:
     def _segments(self, *, only_first: bool = False) -> list[SegmentHeader]:
         """Return the segment headers, oldest first."""
         for _ in range(_ATTEMPTS):
-            numbers = [int(name[7:-4]) for name in self._disk.names(self._directory) if name.endswith(".log")]
+            numbers = [number for number in self._numbers() if number >= self._first_sequence]
             headers = []
             try:
                 for number in numbers[:1] if only_first else numbers:
-                    record = next(self._records(number, 0, HEADER_BYTES, is_newest=number == numbers[-1]), None)
-                    if record is not None:  # the newest segment may not have its header yet
-                        headers.append(decode_header(self._path(number), record.payload))
+                    if (header := self._header(number, is_newest=number == numbers[-1])) is not None:
+                        headers.append(header)
             except Removed:
                 continue  # the oldest segment was just removed
             if headers:
                 return headers
             time.sleep(_ATTEMPT_SECONDS)
         raise BackupError(f"{self._directory} holds no events")
+
+    def _numbers(self) -> list[int]:
+        return [int(name[7:-4]) for name in self._disk.names(self._directory) if name.endswith(".log")]
+
+    def _header(self, sequence: int, *, is_newest: bool) -> SegmentHeader | None:
+        """Return the header of a segment. The newest may not have one yet."""
+        record = next(self._records(sequence, 0, HEADER_BYTES, is_newest=is_newest), None)
+        return None if record is None else decode_header(self._path(sequence), record.payload)
 
     def _exists(self, sequence: int) -> bool:
         return Path(self._path(sequence)).exists()

@@ -42,6 +42,8 @@ CHECKS = "checks"
 TIMES = "times"
 MANIFEST = "manifest"
 COMPRESSED = ".zst"
+AHEAD_NS_MAX = 1_000_000_000
+"""A name that is further in the future than this does not tell when its object was begun."""
 _HASH_DIGITS = 16
 _SEGMENT = re.compile(r"(\d+)-(\d+)-(\d+)-(\w*)-(\w*)(?:-(\d+)\.zst(?:\.(\d+)-of-(\d+))?)?")
 _CHUNK = re.compile(r".*\.zst\.(\d+)-of-(\d+)")

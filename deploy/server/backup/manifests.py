@@ -133,15 +133,21 @@ def list_manifests(target: EncryptingTarget, prefix: str = "") -> list[str]:
     return [name for name in names if name.startswith(prefix) and listed_bytes(name)]
 
 
-def _read_all(target: EncryptingTarget, names: list[str]) -> Iterator[tuple[str, list[BaseFile]]]:
-    """Yield each manifest that still exists with its files. A damaged one has none."""
+def _read_all(
+    target: EncryptingTarget, names: list[str], *, is_for_deletion: bool = False
+) -> Iterator[tuple[str, list[BaseFile]]]:
+    """Yield each manifest that still exists with its files. A damaged or unreadable one has none.
+
+    Args:
+        is_for_deletion: Raise Unreadable instead for a manifest that cannot be read, because it may be sound.
+    """
     for name in names:
         try:
             yield name, read_manifest(target, name)
         except Missing:
             continue
-        except (CorruptData, Unreadable):
-            if target.is_intact(name):
+        except (CorruptData, Unreadable) as error:
+            if (is_for_deletion and isinstance(error, Unreadable)) or target.is_intact(name):
                 raise
             yield name, []
 
@@ -167,7 +173,7 @@ def remove_incomplete(target: EncryptingTarget, prefix: str = "") -> list[str]:
     """Delete the manifests that are damaged, or whose files are missing or truncated. Return the others."""
     names, kept = list_manifests(target, prefix), []  # before the files, which are written first
     sizes = stored_sizes(target)
-    for name, files in _read_all(target, names):
+    for name, files in _read_all(target, names, is_for_deletion=True):
         if has_files(sizes, files):
             kept.append(name)
         else:
@@ -179,7 +185,7 @@ def remove_incomplete(target: EncryptingTarget, prefix: str = "") -> list[str]:
 def unused_files(target: EncryptingTarget, before_ns: int) -> list[str]:
     """Return the files from before a Unix time that no manifest names."""
     names = {item.name for item in target.items(FILES) if begun_ns(item.name) < before_ns}
-    for _, files in _read_all(target, list_manifests(target) if names else []):
+    for _, files in _read_all(target, list_manifests(target) if names else [], is_for_deletion=True):
         names -= {file.object_name for file in files}
     return sorted(names)
 

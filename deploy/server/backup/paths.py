@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import Listing, read_listing
-from deploy.server.backup.planning import RestorePoint, plan
+from deploy.server.backup.planning import RestorePoint, plan, require_known_time
 from deploy.server.backup.prune import spans
 from deploy.server.backup.target import BackupError, DamagedObject, NoPath, Unreachable, Unreadable
 
@@ -33,11 +33,13 @@ def try_paths(target: EncryptingTarget, point: RestorePoint, attempt: Callable[[
 
     Raises:
         BackupError: No path is left. The message names the damaged objects, and the latest position before `point`
-            that can be restored. It is Unreachable if events are missing and no object was found to be damaged.
+            that can be restored. It is Unreachable if events are missing and no object was found to be damaged, or if
+            `point` is a time among wrong timestamps.
     """
     damaged, messages, reached = set[str](), list[str](), 0
     while True:
         listing = read_listing(target.items(""), damaged)
+        require_known_time(point.commit_ts, listing.wrong_times)
         try:
             return attempt(listing)
         except (Unreadable, DamagedObject) as error:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime
 from typing import NamedTuple
 
 from deploy.server.backup.listing import Base, Listing, Segment, chain_to, exact_time
 from deploy.server.backup.target import BackupError, NoPath, Unreachable
+from journal.trusted_time import Period
 from storage.wrong_times import objection_to
 
 
@@ -35,6 +37,15 @@ def parse_restore_point(text: str) -> RestorePoint:
         )
     seconds = int(time_given.replace(microsecond=0).timestamp())
     return RestorePoint(commit_ts=seconds * 1_000_000 + time_given.microsecond)
+
+
+def require_known_time(commit_ts: int, wrong_times: Iterable[Period]) -> None:
+    """Raise Unreachable if a time (µs) is in a period with wrong timestamps. No path may then be tried."""
+    if doubt := objection_to(commit_ts, wrong_times):
+        raise Unreachable(
+            f"cannot tell which transactions had committed at {exact_time(commit_ts)}. {doubt} Use a "
+            "position instead of a time: `boreal data restore --at POSITION`"
+        )
 
 
 class Plan(NamedTuple):
@@ -67,11 +78,6 @@ def plan(
     segments = listing.segments
     if not segments:
         raise NoPath("the backup holds no events")
-    if doubt := objection_to(restore_point.commit_ts, listing.wrong_times):
-        raise Unreachable(
-            f"cannot tell which transactions had committed at {exact_time(restore_point.commit_ts)}. {doubt} Use a "
-            "position instead of a time: `boreal data restore --at POSITION`"
-        )
     newest = max(segments, key=lambda segment: segment.last)
     end = listing.end or newest
     if end.last > newest.last and restore_point.includes(newest.last + 1, newest.commit_ts + 1):

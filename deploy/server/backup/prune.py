@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -14,6 +15,7 @@ from deploy.server.backup.checks import read_check, record_damage
 from deploy.server.backup.create import BackupWriter, require_mark
 from deploy.server.backup.encryption import SUFFIX, EncryptingTarget
 from deploy.server.backup.listing import (
+    AHEAD_NS_MAX,
     EVENTS,
     RANGES,
     Base,
@@ -29,7 +31,7 @@ from deploy.server.backup.manifests import is_base_intact, remove_incomplete, re
 from deploy.server.backup.parts import read_parts
 from deploy.server.backup.prefetch import open_segments, read_base
 from deploy.server.backup.segments import verified_bodies
-from deploy.server.backup.target import BackupError, Missing
+from deploy.server.backup.target import BackupError, Missing, Unreadable
 from journal.errors import CorruptData
 from journal.process_time import expiry_time
 from journal.trusted_time import EXPIRY_WAIT_US_MAX
@@ -160,7 +162,8 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
         BackupError: The target cannot be written.
     """
     require_mark(target)
-    remove_incomplete(target)
+    with suppress(Unreadable):  # such a manifest must still expire, and `remove_unused` reports it until then
+        remove_incomplete(target)
     listing = read_listing(target.items(""), read_check(target).damaged | target.damaged)
     _remove_remains(target, listing)
     removed = _remove_older(target, listing, keep_us)
@@ -174,10 +177,19 @@ def _ago_ns(seconds: float) -> int:
     return min(time.time_ns(), round(expiry_time() * 1e9)) - round(seconds * 1e9)
 
 
-def reached_us(listing: Listing) -> int:
-    """Return a time (µs) that has passed according to a backup, for a command that has only its own host's clock."""
+def reached_us(listing: Listing, keep_us: int) -> int:
+    """Return a time (µs) that has passed according to a backup, for a command that has only its own host's clock.
+
+    The timestamps may be from the same clock, which a node accepts after a reboot. Like that node's expiry, the result
+    therefore follows a long step only after it has lasted.
+
+    Args:
+        keep_us: The retention period. With 0, no clock matters.
+    """
     timestamps = [each.commit_ts for each in listing.segments] + [each.commit_ts for each in listing.bases]
     newest_us = max(timestamps, default=0)
+    if keep_us and (lasting := [each for each in timestamps if each <= newest_us - EXPIRY_WAIT_US_MAX]):
+        newest_us = max(lasting) + EXPIRY_WAIT_US_MAX
     for first_us, last_us in sorted(listing.wrong_times, reverse=True):
         if first_us < newest_us <= last_us + EXPIRY_WAIT_US_MAX:
             newest_us = first_us
@@ -197,7 +209,9 @@ def _remove_older(target: EncryptingTarget, listing: Listing, keep_us: int) -> t
         if not bases and not segments:
             break
         target.require_deletion()
-        if not is_base_intact(target, kept):
+        spread = [each for each in chain_to(listing.segments, kept.position) if kept.spread and each.last > kept.oldest]
+        names = [name for segment in spread for name in segment.objects]
+        if not (is_base_intact(target, kept) and all(map(target.is_intact, names))):
             logger.error("%s/%s is damaged, so it does not replace older objects", target, kept.folder)
             record_damage(target)
             continue
@@ -217,9 +231,13 @@ def predates_erasure(target: EncryptingTarget, position: int, finished_us: int) 
     """
     listing = read_backup(target)
     names = [base.manifest for base in listing.bases] + [item.name for item in listing.remains]
-    names += unused_files(target, finished_us * 1000)
+    names += unused_files(target, 1 << 63)
     is_older = any(segment.first < position for segment in (*listing.segments, *listing.spare))
-    return is_older or any(begun_ns(name) < finished_us * 1000 for name in names)
+    is_older |= any(base.oldest < position - 1 for base in listing.bases)
+
+    # The names have the time of their writer's clock. One in the future may be of any age.
+    latest_ns = max(time.time_ns(), finished_us * 1000) + AHEAD_NS_MAX
+    return is_older or not all(finished_us * 1000 <= begun_ns(name) <= latest_ns for name in names)
 
 
 def expire_erased(target: EncryptingTarget, directory: Path) -> Base:
@@ -230,7 +248,8 @@ def expire_erased(target: EncryptingTarget, directory: Path) -> Base:
     Raises:
         BackupError, ControlError, CorruptData: As for `BackupWriter.take_base`.
     """
-    began_ns, writer = time.time_ns(), BackupWriter(target, directory)
+    writer = BackupWriter(target, directory)
+    earlier = {item.name for item in target.items("")}  # the times in the names may be from wrong clocks
     writer.advance_to_now()
     new = writer.take_base(writer.advance)
     writer.advance_to(max(new.position, fetch_position(directory)))
@@ -240,12 +259,15 @@ def expire_erased(target: EncryptingTarget, directory: Path) -> Base:
     kept = [segment for segment in listing.segments if unwanted.isdisjoint(segment.objects)]
     if not _is_complete(new, kept) or not chain_to(kept, new.position):
         raise BackupError(f"{target} lacks the events of its new base snapshot, so nothing was deleted; try again")
+    folders = set(map(group_of, earlier))
     for base in listing.bases:
-        if begun_ns(base.manifest) < began_ns:
+        if base.folder in folders:
             remove_base(target, base)
-    target.remove([item.name for item in listing.remains if begun_ns(item.name) < began_ns])
+    target.remove([item.name for item in listing.remains if item.name in earlier])
     target.remove(older)
-    remove_unused(target, began_ns)
+    if names := earlier.intersection(unused_files(target, 1 << 63)):
+        target.remove(sorted(names))
+        remove_incomplete(target)
     return new
 
 

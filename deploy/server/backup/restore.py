@@ -124,6 +124,15 @@ def restore(
                 oldest,
                 restored.first - 1,
             )
+        latest = max([base.position for base in listing.bases if not base.is_by_range], default=0)
+        if restore_point == RestorePoint() and latest > restored.position > 0:
+            logger.warning(
+                "the backup lacks the events after position %d, but has the tables at position %d; `--at %d` restores "
+                "those, without any history",
+                restored.position,
+                latest,
+                latest,
+            )
         return restored
 
     return try_paths(target, restore_point, attempt)

@@ -18,7 +18,7 @@ import msgspec
 from deploy.server.backup.encryption import SUFFIX, EncryptingTarget, stem_of, stream_of
 from deploy.server.backup.journal_reader import JournalReader, RecordBoundary
 from deploy.server.backup.listing import COMPRESSED, Segment, chunk_stem, segment_stem, short_hash
-from deploy.server.backup.target import CHUNK_OBJECT_BYTES, OBJECT_BYTES_MAX, READ_BYTES, BackupError
+from deploy.server.backup.target import CHUNK_OBJECT_BYTES, OBJECT_BYTES_MAX, READ_BYTES, BackupError, Removed
 from journal.errors import CorruptData
 from journal.event import chain_hash
 from journal.log.compression import load_zstd
@@ -45,19 +45,23 @@ def next_segment(
         (segment, point just after it), or None if no complete event follows `begin`.
 
     Raises:
-        CorruptData: The journal is damaged.
-        Removed: The journal no longer retains these events.
+        CorruptData: The event after `begin` is damaged. Later damage only ends the segment.
+        Removed: The journal no longer retains that event.
     """
     end, byte_count, end_bytes = begin, len(_header(begin)), 0
-    for found in reader.read(begin):
-        byte_count += OVERHEAD_BYTES + len(found.record.payload)
-        if byte_count > BYTES_MAX and end is not begin:
-            break
-        if not found.is_whole:
-            continue
-        end, end_bytes = found.place, byte_count
-        if through is not None and end.position >= through:
-            break
+    try:
+        for found in reader.read(begin):
+            byte_count += OVERHEAD_BYTES + len(found.record.payload)
+            if byte_count > BYTES_MAX and end is not begin:
+                break
+            if not found.is_whole:
+                continue
+            end, end_bytes = found.place, byte_count
+            if through is not None and end.position >= through:
+                break
+    except (CorruptData, Removed):
+        if end is begin:
+            raise
     if end.position == begin.position:
         return None
     segment = Segment(

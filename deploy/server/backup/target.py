@@ -14,6 +14,7 @@ import math
 import os
 import re
 import shutil
+import stat
 import tempfile
 import time
 import uuid
@@ -250,9 +251,10 @@ class DirectoryTarget:
         found = []
         try:
             for path in _files_below(self._path / folder):
-                if not path.name.startswith(_UNFINISHED) and path.is_file():
-                    with contextlib.suppress(FileNotFoundError):  # a writer has just merged it
-                        found.append(Item(path.relative_to(self._path).as_posix(), path.stat().st_size))
+                with contextlib.suppress(FileNotFoundError):  # a writer has just merged it
+                    # Since Python 3.14, `is_file` hides errors, and the object would seem to be lost.
+                    if not path.name.startswith(_UNFINISHED) and stat.S_ISREG((status := path.stat()).st_mode):
+                        found.append(Item(path.relative_to(self._path).as_posix(), status.st_size))
         except OSError as error:
             raise BackupError(f"cannot read {self._path / folder}: {error}") from error
         return sorted(found)

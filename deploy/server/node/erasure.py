@@ -154,9 +154,7 @@ class Eraser:
             await self._step("checking for other copies", self._await_copies(before_us), before_us)
             if any(erased_us(view) < before_us for view in self._views()):
                 return  # a copy has become a replica
-            now_us = (
-                0 if self._journal.config.node.kind == "gateway" else self._journal.context.environment.clock.wall_us()
-            )
+            now_us = 0 if self._journal.config.node.kind == "gateway" else self._journal.clock.trusted_us()
             finished = Report(before_us, now_us)
             save_finished(self._directory, finished)
             self._finished = finished

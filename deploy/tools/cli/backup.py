@@ -253,6 +253,7 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
         is_last = stopped.wait(seconds)
         try:
             if is_failing:
+                taker.skip_lost_events()
                 taker.refresh()
             if is_last:  # The node may have acknowledged commits that are not in its event log yet.
                 taker.advance_to_now()
@@ -398,8 +399,9 @@ def expire_backup(address: str, days: float) -> None:
     from deploy.server.backup.prune import expire, reached_us, read_backup
 
     target = open_backup(address)
-    end_us = min(time.time_ns() // 1000, reached_us(read_backup(target)))
-    bases, segments = expire(target, end_us - round(days * 86_400e6))
+    keep_us = round(days * 86_400e6)
+    end_us = min(time.time_ns() // 1000, reached_us(read_backup(target), keep_us))
+    bases, segments = expire(target, end_us - keep_us)
     click.echo(f"removed: {len(segments)} journal segments, {len(bases)} base snapshots")
 
 

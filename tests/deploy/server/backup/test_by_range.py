@@ -226,10 +226,12 @@ def test_shares_with_other_bounds_than_the_parts_equal_a_replay(
             assert not differing_versions(view, wanted)
 
 
-def test_an_incomplete_base_snapshot_replaces_nothing(history: History, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_missing", [True, False])
+def test_an_incomplete_base_snapshot_replaces_nothing(history: History, tmp_path: Path, is_missing: bool) -> None:
     backup = shutil.copytree(history.backup, tmp_path / "backup")
     segments = read_backup(opened(backup)).segments
-    (backup / next(each.name for each in segments if each.first == history.base.oldest + 1)).unlink()
+    file = backup / next(each.name for each in segments if each.first == history.base.oldest + 1)
+    file.unlink() if is_missing else file.write_bytes(file.read_bytes()[::-1])
     assert expire(opened(backup), time.time_ns() // 1000) == ([], [])
 
 

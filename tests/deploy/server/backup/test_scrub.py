@@ -12,13 +12,14 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
 from deploy.server.admin.api import fetch_position
-from deploy.server.backup import scrub
+from deploy.server.backup import prune, scrub
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
 from deploy.server.backup.listing import MARK, Listing
@@ -142,6 +143,40 @@ def test_expiry_keeps_the_older_base_snapshot_if_the_newer_is_damaged(path: Path
     _flip(path / newer_file(path, listing))
     assert expire(opened(path), 1 << 62)[0] == []
     assert read_backup(opened(path)).bases == listing.bases
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_expiry_deletes_nothing_because_a_manifest_cannot_be_read(
+    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    monkeypatch.setattr(prune, "GRACE_SECONDS", 0)
+    before, manifest = opened(path).items(""), path / read_backup(opened(path)).bases[number].manifest
+    content = manifest.read_bytes()
+    make_unreadable(manifest)
+    with suppress(BackupError):
+        expire(opened(path), 0)
+    assert manifest.is_symlink()
+    manifest.unlink()
+    manifest.write_bytes(content)
+    assert opened(path).items("") == before
+
+
+def test_an_unreadable_manifest_still_expires(path: Path) -> None:
+    older, newer = read_backup(opened(path)).bases
+    make_unreadable(path / older.manifest)
+    expire(opened(path), 1 << 62)
+    assert read_backup(opened(path)).bases == [newer]
+
+
+def test_a_restore_names_a_base_snapshot_after_the_last_event(
+    path: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    listing = read_backup(opened(path))
+    opened(path).remove([each.name for each in listing.segments[-2:]])
+    position = listing.bases[-1].position
+    assert restored(path, tmp_path / "data").position < position
+    assert f"--at {position}" in caplog.text
+    assert restored(path, tmp_path / "later", RestorePoint(position)).position == position
 
 
 @pytest.mark.long

@@ -19,9 +19,11 @@ import psycopg
 import pytest
 from click.testing import CliRunner
 
+from deploy.server.backup.prune import read_backup, spans
 from deploy.server.data.view_consumer import mark_damaged
 from deploy.tools.cli.main import main
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
+from tests.deploy.server.backup.test_backup import opened, restored, run_boreal
 from tests.deploy.server.data.damage import (
     ROWS,
     boreal,
@@ -118,6 +120,26 @@ def test_the_archive_repairs_an_event_file(written: Path, tmp_path: Path, kind: 
         assert boreal("data", "scrub", "journal", "--data", node.data)["problems"] == []
         assert history_count(node) == ROWS
     assert node.verify()["ok"]
+
+
+@pytest.mark.parametrize("has_archive", [pytest.param(False, marks=slow), pytest.param(True, marks=release)])
+@pytest.mark.parametrize("kind", [pytest.param(each, marks=() if each == "flip" else release) for each in DAMAGES])
+def test_lost_history_stops_no_backup(written: Path, tmp_path: Path, kind: str, has_archive: bool) -> None:
+    """The backup is begun after the loss. It has the events before the damage, and continues from a base snapshot."""
+    backup = tmp_path / "backup"
+    settings = SMALL_SEGMENTS | ({"archive": str(backup)} if has_archive else {})
+    node = copy_of(written, "compacted", tmp_path, **settings)
+    DAMAGES[kind](sorted(node.data.glob("journal/events/*.log"))[1])
+    with node:
+        if has_archive:
+            until(lambda: (status := boreal_status(node)).get("archive_position") == status["position"])
+        else:
+            assert boreal("data", "scrub", "journal", "--data", node.data, status=1)["problems"]
+            assert run_boreal("backup", backup, "--data", node.data).returncode == 0
+    assert [span.first == 1 for span in spans(read_backup(opened(backup)))] == [True, False]
+    restored(backup, tmp_path / "restored" / "data")
+    with Server(tmp_path / "restored") as other:
+        assert rows_of(other) == expected()
 
 
 def test_lost_history_fails_only_its_reader(written: Path, tmp_path: Path) -> None:
