@@ -236,7 +236,7 @@ class StateBackup:
 
         def put() -> list[Item]:
             target = EncryptingTarget(open_target(settings.backup_target), recipients)
-            target.put(name, [zlib.compress(msgspec.msgpack.encode(saved), 1)])
+            target.put_and_compare(name, [zlib.compress(msgspec.msgpack.encode(saved), 1)])
             try:
                 target.remove([item.name for item in items if item.name < name])
             except BackupError as error:  # a restore reads only the newest

@@ -26,7 +26,7 @@ from deploy.server.backup import scrub
 from deploy.server.backup.archive import ArchiveState, open_archive
 from deploy.server.backup.checks import record_damage
 from deploy.server.backup.create import KEEP_SHARE, LISTINGS_MAX, RELIST_SECONDS, BackupWriter, read_mark
-from deploy.server.backup.encryption import EncryptingTarget
+from deploy.server.backup.encryption import KEYS, EncryptingTarget
 from deploy.server.backup.listing import EVENTS, Segment, chain_to, lost_events, read_listing, superfluous
 from deploy.server.backup.manifests import is_base_intact
 from deploy.server.backup.planning import RestorePoint, plan
@@ -37,6 +37,7 @@ from deploy.server.backup.threads import PacedThread, finish
 from deploy.server.config import Config
 from deploy.server.data.scrub import Pass, Place
 from deploy.server.keys.directory import kms_key_of
+from deploy.server.keys.kms import KeyInaccessible
 from journal.errors import BorealError, CorruptData
 from journal.process_time import expiry_time, trusted_time
 
@@ -295,6 +296,7 @@ class Archiver:
     def _has_tables(self, target: EncryptingTarget) -> bool:
         listing = read_listing(target.items(""), target.damaged)
         base, segments, _ = plan(listing, RestorePoint(), is_recent=True, is_witness=False)
+        target.with_kms_keys()  # a wrapped key has no checksum, and nothing can be read without it
         # The newest segments come first, because they are merged soonest.
         return _are_intact(target, segments[::-1]) and (base is None or is_base_intact(target, base))
 
@@ -307,10 +309,22 @@ class Archiver:
     def scrub(self) -> Pass:
         """Read the archive in full, wait for its repair, and return what remains. This is a pass of the scrubber."""
         try:
-            return (yield from self._scrub(self._open_target()))
+            target = self._open_target()
+            return (yield from self._scrub(target)) + self._describe_unusable_key(target)
         except (BorealError, OSError):
             self._has_scrub_failed = True
             raise
+
+    def _describe_unusable_key(self, target: EncryptingTarget) -> list[str]:
+        """Return a message if the member's KMS key should unwrap the archive's key, but does not."""
+        if target.kms_keys() == (kms_key_of(self._directory),):
+            try:
+                target.with_kms_keys()
+            except KeyInaccessible as error:
+                if not error.is_refusal:
+                    raise
+                return [f"{target}/{KEYS} cannot be unwrapped, so nothing can be restored: {error}"]
+        return []
 
     def _scrub(self, target: EncryptingTarget) -> Pass:
         if read_mark(target) is None:

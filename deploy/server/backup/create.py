@@ -65,7 +65,7 @@ from deploy.server.backup.listing import (
     short_hash,
     superfluous,
 )
-from deploy.server.backup.manifests import FileUploader, list_manifests, put_manifest, remove_incomplete
+from deploy.server.backup.manifests import FileUploader, put_manifest, remove_incomplete
 from deploy.server.backup.parts import Part, in_key_order, list_of
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.range_copies import locate, open_checked
@@ -747,13 +747,18 @@ class BackupWriter:
     def _finished_parts(self, notes: BinaryIO) -> list[Part]:
         """Return the noted parts that the target still has, unless they are too old to be of use."""
         notes.seek(0)
-        parts, stored = [], set(list_manifests(self.target, RANGES))
+        parts = []
         after_ns = max(self.base_after_ns, self._last_begun_ns)
         first = chain_to(self.listing.segments, self.newest.last)[0].first if self.newest else 1
         with suppress(msgspec.DecodeError):  # a crash has cut the last line
             for line in notes.read().splitlines():
                 parts += msgspec.json.decode(line, type=list[Part])
         if not parts or begun_ns(group_of(parts[0].base.manifest)) <= after_ns or parts[0].base.position < first - 1:
+            return []
+        try:
+            stored = set(remove_incomplete(self.target, group_of(parts[0].base.manifest)))
+        except BackupError as error:  # a part that can be neither used nor deleted would fail every attempt
+            logger.warning("beginning a new base snapshot instead of the interrupted one: %s", error)
             return []
         return [part for part in parts if part.base.manifest in stored] if parts[0].base.manifest in stored else []
 

@@ -212,7 +212,7 @@ class EncryptingTarget:
         Each has an object of its own, so members that start a backup together cannot overwrite each other's.
         """
         secret, public = new_key()
-        self.put(f"{KEYS}/{public}.json", [kms.wrap(uri, secret.encode())])
+        self.put_and_compare(f"{KEYS}/{public}.json", [kms.wrap(uri, secret.encode())])
         return public
 
     def kms_keys(self) -> tuple[str, ...]:
@@ -238,7 +238,7 @@ class EncryptingTarget:
         for item in items:
             wrapped = self.read(item.name)
             uri = uri or kms.decode(wrapped).uri
-            self.put(item.name, [kms.wrap(uri, kms.unwrap(wrapped))])
+            self.put_and_compare(item.name, [kms.wrap(uri, kms.unwrap(wrapped))])
         return uri
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
@@ -249,6 +249,15 @@ class EncryptingTarget:
         """
         with self._staged(name, chunks) as file:
             self._target.put(name, file)
+
+    def put_and_compare(self, name: str, chunks: Iterable[bytes]) -> None:
+        """Write an object whose name has no checksum, like `put`. Raise BackupError unless it is read back."""
+        with self._staged(name, chunks) as file, temporary_file(self.folder) as copy:
+            checksum = _checksum(file)
+            self._target.put(name, file)
+            self._target.get(name, copy)
+            if _checksum(copy) != checksum:
+                raise BackupError(f"{self}/{name} was read back with other contents than were written")
 
     def put_checked(self, stem: str, suffix: str, chunks: Iterable[bytes]) -> str:
         """Write an object like `put`, read it back, and return its name, which has the checksum of the stored bytes."""

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import BinaryIO
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -34,8 +35,10 @@ from deploy.server.backup.prune import expire, expire_erased, predates_erasure, 
 from deploy.server.backup.replay import backup_events
 from deploy.server.backup.segments import next_segment, put_segment, segment_bytes
 from deploy.server.backup.target import BackupError, BrokeredTarget, DirectoryTarget, OtherHistory, open_target
+from deploy.server.backup.threads import finish
 from deploy.server.config import Config
 from deploy.server.debug.node_state import shown_settings
+from deploy.server.keys import kms
 from deploy.tools.cli.backup import list_backup
 from journal.errors import CorruptData
 from tests.bucket import bucket
@@ -122,6 +125,38 @@ def test_a_wrongly_stored_segment_does_not_count(server: Server, tmp_path: Path,
     assert BackupWriter(opened(tmp_path), server.data, is_passive=True).newest == writer.newest
     BackupWriter(opened(tmp_path), server.data).advance_to_now()
     assert verify(opened(tmp_path), silent).segments[-1].last >= position
+
+
+def test_a_wrongly_stored_object_without_a_checksum_is_noticed(tmp_path: Path) -> None:
+    class Damaging(DirectoryTarget):
+        def put(self, name: str, file: Path) -> None:
+            file.write_bytes(file.read_bytes()[::-1])
+            super().put(name, file)
+
+    with pytest.raises(BackupError, match="other contents"):
+        EncryptingTarget(Damaging(tmp_path)).put_and_compare("fleet/state/1", [b"state"])
+
+
+def test_a_damaged_wrapped_key_is_reported_and_keeps_the_base_snapshot(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "kms").write_bytes(os.urandom(32))
+    for module in (archiver, create):
+        monkeypatch.setattr(module, "kms_key_of", lambda _: f"file:{tmp_path}/kms")
+    monkeypatch.setattr("deploy.server.keys.directory.forbid_core_dumps", lambda: None)
+    BackupWriter(opened(path := tmp_path / "archive"), server.data).advance_to(position := commit(server))
+
+    def examine() -> tuple[bool, bool]:
+        member = Archiver(Config.of(data_directory=str(server.data), archive=str(path)), lambda: position, lambda: True)
+        return "cannot be unwrapped" not in str(finish(member.scrub())), asyncio.run(member.confirm_tables())
+
+    assert examine() == (True, True)
+    [file] = (path / encryption.KEYS).iterdir()
+    key = kms.decode(file.read_bytes())
+    file.write_bytes(
+        msgspec.json.encode(kms.WrappedKey(key.uri, key.ciphertext[:-1] + bytes([key.ciphertext[-1] ^ 4])))
+    )
+    assert examine() == (False, False)
 
 
 @pytest.mark.parametrize("lost", [(0,), (1,), (1, 2), (1, 3), (0, 2)], ids=str)

@@ -19,6 +19,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any, TypeVar, cast
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -348,6 +349,20 @@ def test_a_range_without_a_replica_fails_the_base_snapshot_which_resumes_later(
     site.writer.take_due_base()
     site.check(*read_backup(opened(site.archive)).bases)
     assert [node.asked.count(each.low) for each in site.ranges] == [1, 2, 1, 1]
+
+
+def test_a_part_that_is_damaged_and_cannot_be_deleted_is_not_resumed(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(range_copies, "COPY_SECONDS_MAX", -1)
+    with pytest.raises(BackupError, match="it has no serving replica"):
+        site.writer.take_due_base()
+    [manifest] = opened(site.archive).items(RANGES)
+    (site.archive / manifest.name).write_bytes(b"damaged")
+    monkeypatch.setattr(DirectoryTarget, "remove", Mock(side_effect=BackupError("deletion is forbidden")))
+    site.add()
+    site.writer.take_due_base()
+    site.check(*read_backup(opened(site.archive)).bases)
 
 
 def test_uploads_are_encrypted_to_the_keys_of_the_archive(site: Site) -> None:

@@ -97,8 +97,9 @@ def zero(path: Path) -> None:
 
 
 def truncate(path: Path) -> None:
+    """Cut a file in the middle of its used part. The second half of a segment may be only padding."""
     with path.open("r+b") as file:
-        file.truncate(path.stat().st_size // 2)
+        file.truncate(len(path.read_bytes().rstrip(b"\0")) // 2)
 
 
 def fingerprint(directory: Path, pattern: str = "*") -> dict[str, str]:
