@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from typing import Protocol
 
+from journal.errors import DamagedHistory
 from journal.event import Provenance, decode_event, decode_event_head
 from journal.log.event_log import EventPlace, LocatedEvent, LocatedRecord, LookupKey, RecordBoundary
 from journal.log.event_records import bodies_of
@@ -131,6 +132,18 @@ def positions_between(log: ReadableLog, lsns: tuple[int, int], times: tuple[int,
     return first, last
 
 
+def _until_damage(records: Iterator[LocatedRecord], after_lsn: int = 0) -> Iterator[LocatedRecord]:
+    """End a batch before a damaged record that its reader may not need, unless it has none after `after_lsn`."""
+    has_found = False
+    try:
+        for each in records:
+            has_found = each.place.lsn > after_lsn
+            yield each
+    except DamagedHistory:
+        if not has_found:
+            raise
+
+
 def next_records(log: ReadableLog, position: int, place: RecordBoundary | None, size: int) -> list[LocatedRecord]:
     """Return the next records, about `size` bytes, or an empty list at the end of the log.
 
@@ -141,7 +154,7 @@ def next_records(log: ReadableLog, position: int, place: RecordBoundary | None, 
         IndexError: The position is not retained.
     """
     found = []
-    for each in log.records(position, place, read_bytes=size):
+    for each in _until_damage(log.records(position, place, read_bytes=size)):
         found.append(each)
         size -= len(each.record.payload)
         if size <= 0:
@@ -190,7 +203,7 @@ def read_batch(
     Records that end at or before `after_lsn` are left out. `after` and the errors are those of `EventLog.records`.
     """
     batch = []
-    for located in log.records(position, after, read_bytes=max(size, _READ_BYTES_MIN)):
+    for located in _until_damage(log.records(position, after, read_bytes=max(size, _READ_BYTES_MIN)), after_lsn):
         record, _, _, end = located
         if record.term > through:
             break

@@ -66,6 +66,8 @@ FILTERED = read_options(skipped_max=SKIPPED_MAX, uses_filters=True)
 class DamagedView(CorruptData):
     """A file of a storage view is corrupt or unreadable. If that is confirmed, the storage view is rebuilt."""
 
+    next_step = "Start the node again. It rebuilds damaged tables, and keeps the old files until then."
+
     @property
     def is_proven(self) -> bool:
         """Check whether RocksDB reported corruption (a checksum mismatch), which the reader cannot have caused."""

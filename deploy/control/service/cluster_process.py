@@ -60,6 +60,7 @@ from deploy.control.service.stream_agent import StreamAgent
 from deploy.control.service.streams import Grant, StreamOrders
 from deploy.control.service.wake_file import (
     ARCHIVE_LAG_NAME,
+    BY_NODE,
     DAMAGED_NAME,
     DIFFERS_NAME,
     ERASURE_NAME,
@@ -68,6 +69,7 @@ from deploy.control.service.wake_file import (
     HistoryNote,
     ScrubNote,
     read_scrub,
+    withdraw_damage,
     write_history,
     write_jobs,
     write_lag,
@@ -150,6 +152,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
             await node.start(start.stopped_at, start.applied_by)
             if len(config.node.members) > 1 and config.node.is_member and node.replica.membership.is_alone:
                 raise HistoryDiffers("this member's files are from before its cluster was replicated")
+            withdraw_damage(data.parent)
             reporter = ActivityReporter(node, channel)
             quotas = process.quotas = QuotaAgent(node, channel, start.limits, start.size_bytes)
             tune_garbage_collection()
@@ -217,7 +220,7 @@ def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
         raise
     except CorruptData as error:
         if not isinstance(error, DamagedView | DamagedEntry):  # the next start repairs those
-            write_note(directory, DAMAGED_NAME, "")
+            write_note(directory, DAMAGED_NAME, BY_NODE)
         raise
     except (DirectoryLost, MemberRemoved) as error:
         if isinstance(error, DirectoryLost):

@@ -16,6 +16,7 @@ empty files `differs` and `lost` say why it can never run again (`journal.errors
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
@@ -34,6 +35,8 @@ HISTORY_NAME: Final = "history"
 DIFFERS_NAME: Final = "differs"
 LOST_NAME: Final = "lost"
 DAMAGED_NAME: Final = "damaged"
+BY_NODE: Final = "1"
+"""The content of `damaged` if the node itself has stopped at the damage. A verification leaves the file empty."""
 ERASURE_NAME: Final = "erasure"
 ARCHIVE_LAG_NAME: Final = "archive-lags"
 SCRUB_NAME: Final = "scrub"
@@ -82,6 +85,13 @@ def write_note(directory: Path, name: Name, content: Content | None) -> None:
         (directory / name).unlink(missing_ok=True)  # losing the deletion only causes a needless wake-up
     else:
         replace_file(directory / name, content.encode())
+
+
+def withdraw_damage(directory: Path) -> None:
+    """Delete a node's own note of damage, because it has started again."""
+    with suppress(OSError):  # there is usually none, and the next verification deletes it too
+        if (directory / DAMAGED_NAME).read_text() == BY_NODE:
+            write_note(directory, DAMAGED_NAME, None)
 
 
 def write_wake_time(directory: Path, wake_at: float | None) -> None:

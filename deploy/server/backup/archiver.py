@@ -32,7 +32,7 @@ from deploy.server.backup.manifests import is_base_intact
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.prune import expire
 from deploy.server.backup.status_file import DAY_SECONDS, recorded_address, without_secrets, write_record
-from deploy.server.backup.target import Removed
+from deploy.server.backup.target import OtherHistory, Removed
 from deploy.server.backup.threads import PacedThread, finish
 from deploy.server.config import Config
 from deploy.server.data.scrub import Pass, Place
@@ -409,6 +409,12 @@ class Archiver:
             writer.fill_gaps()  # this member's journal may reach further back than the uploader's
         if writer.confirm_history():
             self._publish(writer, position, now)
+        elif not self._config.node.members and writer.newest is not None and writer.newest.last > self._position():
+            raise OtherHistory(  # only a member's journal can lag behind its archive
+                f"{writer.target} has the transactions up to position {writer.newest.last}, but this node's journal "
+                f"ends at {self._position()}, so its data directory is an old copy; stop the node, and restore the "
+                "archive with `boreal data restore`. To keep the old state instead, give the node a new archive"
+            )
         self._repairs_begun = repairs
 
     def _open_target(self) -> EncryptingTarget:

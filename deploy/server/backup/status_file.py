@@ -9,11 +9,12 @@ processes back up the same directory, the last writer wins.
 from __future__ import annotations
 
 import os
-import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import msgspec
+
+from journal.process_time import trusted_time
 
 FILE = "backup.json"
 DAY_SECONDS = 86_400.0
@@ -81,7 +82,7 @@ def write_record(
     damage: tuple[str, ...] = (),
 ) -> None:
     """Atomically record that the target is up to date now. Raise OSError if the file cannot be written."""
-    record = BackupRecord(recorded_address(address), time.time(), again_seconds, kms_keys, read_at, damage)
+    record = BackupRecord(recorded_address(address), trusted_time(), again_seconds, kms_keys, read_at, damage)
     temporary = directory / f"{FILE}.{os.getpid()}"
     try:
         temporary.write_bytes(msgspec.json.encode(record))

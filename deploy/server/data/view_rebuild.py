@@ -73,12 +73,16 @@ class Source(NamedTuple):
     fetch: Callable[[Path], Awaitable[object]]
 
 
-def require_journal(disk: Disk, directory: Path) -> None:
+def require_journal(disk: Disk, directory: Path, records: Iterable[str] = ()) -> None:
     """Raise JournalMismatch if a data directory has had a journal, and now has neither of its logs.
 
     Opening the journal would create an empty one. A node creates its tables only after its journal.
+
+    Args:
+        records: The names of other files that only a node with a journal writes.
     """
-    found = [name for name in (VIEW_NAME, REBUILT_NAME, BASE_NAME, ARCHIVED_NAME) if (directory / name).exists()]
+    traces = (VIEW_NAME, REBUILT_NAME, BASE_NAME, ARCHIVED_NAME, *records)
+    found = [name for name in traces if (directory / name).exists()]
     names = [name for log in ("events", "raft") for name in disk.names(str(directory / "journal" / log))]
     if found and not any(name.endswith(".log") for name in names):
         raise JournalMismatch(

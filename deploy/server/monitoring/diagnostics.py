@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from deploy.server.backup.status_file import BackupRecord, key_warning
 from deploy.server.data.disk_space import DISK_FREE_MIN, is_low
 from journal.errors import HistoryDiffers
+from journal.process_time import trusted_time
 
 if TYPE_CHECKING:
     from deploy.server.monitoring.status import NodeStatus
@@ -83,9 +84,9 @@ def problems_of(
             f"{status.archive_error or 'uploads are slow, or fail on another member'}. The journal keeps what the "
             "archive lacks, even if that fills the disk."
         )
-    elif backup is not None and backup.is_overdue(time.time()):
+    elif backup is not None and backup.is_overdue(trusted_time()):
         yield (
-            f"The last backup, to {backup.target}, is {duration_text(time.time() - backup.at)} old. Check that "
+            f"The last backup, to {backup.target}, is {duration_text(trusted_time() - backup.at)} old. Check that "
             "`boreal data backup` is still running. If backups now run on another node, remove backup.json from the "
             "data directory."
         )

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import math
 import resource
-import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
@@ -38,6 +37,7 @@ from frontend.transaction.dpu import Dpus
 from frontend.transaction.region_waits import CAUSES
 from frontend.wire.codec.messages import errors_sent
 from journal.histogram import Histogram
+from journal.process_time import trusted_time
 from journal.system import resident_bytes
 from storage import waiting
 
@@ -446,7 +446,7 @@ METRICS: tuple[Metric, ...] = (
         "boreal_backup_overdue",
         "1 if the backup is overdue: about 10 minutes late with `--follow`, otherwise about 26.5 hours after the "
         "last backup.",
-        _backup(lambda record: record.is_overdue(time.time())),
+        _backup(lambda record: record.is_overdue(trusted_time())),
     ),
     gauge(
         "boreal_sessions",

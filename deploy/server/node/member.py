@@ -21,7 +21,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from deploy.server.admin.api import RangeLocation, RangeLocations
+from deploy.server.backup import status_file
 from deploy.server.config import Config
+from deploy.server.data import scrub
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.erasure import ERASED_NAME
 from deploy.server.data.retention import Limits, Retention
@@ -88,7 +90,9 @@ class Member(JournalPart):
         """Open the view and the replica, and replay the events that the view lacks."""
         config, context, closing = self.config, self.context, self.context.closing
         began = time.perf_counter()
-        require_journal(context.environment.disk, context.directory)
+        # An empty member is stopped by its peers. A single node would start as an empty database.
+        records = () if config.node.members else (status_file.FILE, scrub.FILE)
+        require_journal(context.environment.disk, context.directory, records)
         install_received_base(context.environment.disk, context.directory, has_tables=config.node.has_all_tables)
         following: ViewConsumer | None = None
         if not config.node.is_witness:

@@ -188,7 +188,7 @@ def _specific_hint(error: BaseException) -> str | None:
             if isinstance(cause, OSError) and cause.errno in numbers:
                 return text
         for kind, text in _CLASS_HINTS.items():
-            if isinstance(cause, kind):
+            if isinstance(cause, kind) and not hasattr(cause, "next_step"):
                 return text
         if next_step := getattr(cause, "next_step", ""):
             return next_step

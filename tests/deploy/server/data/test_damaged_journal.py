@@ -7,6 +7,7 @@ gateways and the status.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import shutil
 import time
@@ -23,6 +24,7 @@ from click.testing import CliRunner
 from deploy.server.backup.prune import read_backup, spans
 from deploy.server.data.retention import CHECK_SECONDS
 from deploy.server.data.view_consumer import mark_damaged
+from deploy.server.node.exit_status import EXIT_JOURNAL
 from deploy.tools.cli.main import main
 from storage.maintenance import COLLECT_SECONDS
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
@@ -35,6 +37,7 @@ from tests.deploy.server.data.damage import (
     flip,
     largest,
     load,
+    refusal,
     rows_of,
     truncate,
     zero,
@@ -166,6 +169,55 @@ def test_lost_history_fails_only_its_reader(written: Path, tmp_path: Path) -> No
     mark_damaged(node.data)
     with node:
         assert rows_of(node) == expected(ROWS + 1)
+
+
+@slow
+def test_history_before_a_lost_event_stays_readable(written: Path, tmp_path: Path) -> None:
+    node = copy_of(written, "compacted", tmp_path, **SMALL_SEGMENTS)
+    flip(node.data / "journal/events/events-0000000002.log")
+    with node, node.connect() as connection:
+        assert connection.execute("SELECT DISTINCT position FROM sys.journal WHERE position < 3").fetchall()
+        with pytest.raises(psycopg.errors.DataCorrupted):
+            history_count(node)
+
+
+@slow
+def test_a_node_that_is_older_than_its_archive_says_so(written: Path, tmp_path: Path) -> None:
+    shutil.copytree(written / "archive", tmp_path / "archive")
+    old, new = (
+        copy_of(written, "compacted", tmp_path / name, archive=str(tmp_path / "archive")) for name in ("old", "new")
+    )
+    with new:
+        load(new, ROWS, ROWS + 1)
+        until(lambda: is_archived(new))
+    with old:
+        until(lambda: "is an old copy" in str(boreal_status(old).get("problems")))
+
+
+@slow
+def test_a_node_without_its_journal_and_its_tables_does_not_start_empty(written: Path, tmp_path: Path) -> None:
+    node = copy_of(written, "compacted", tmp_path)
+    for name in ("journal", "view"):
+        shutil.rmtree(node.data / name)
+    assert refusal(node)[0] == EXIT_JOURNAL
+
+
+@release
+def test_the_fleet_forgets_the_damage_of_members_whose_journals_are_back(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=0.3) as fleet:
+        first, _ = fleet.pair()
+        fleet.run(0, first, "CREATE TABLE t AS SELECT 1")
+        fleet.sleep()
+        journals = [next(fleet.data(host).glob(f"clusters/{'?' * 26}*/data/journal")) for host in (0, 1)]
+        for number, journal in enumerate(journals):
+            journal.rename(tmp_path / f"journal-{number}")
+        with contextlib.suppress(psycopg.OperationalError):
+            fleet.connect(0, first).close()
+        until(lambda: "member(s) on host" in str(fleet.status().problems))
+
+        for number, journal in enumerate(journals):
+            (tmp_path / f"journal-{number}").rename(journal)
+        until(lambda: fleet.run(0, first, "TABLE t") == [(1,)] and not fleet.status().problems)
 
 
 @release
