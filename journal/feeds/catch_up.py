@@ -64,7 +64,7 @@ class CatchUpMarker(enum.Enum):
     """The directory was empty. Until the node has caught up, it must not vote or acknowledge entries."""
 
 
-def read_mark(disk: Disk, directory: str, *, if_damaged: CatchUpMarker) -> CatchUpMarker:
+def read_mark(disk: Disk, directory: str, *, if_damaged: CatchUpMarker = CatchUpMarker.BEHIND) -> CatchUpMarker:
     """Read the catch-up marker, or return `CatchUpMarker.NONE` if no catch-up was in progress."""
     if _MARK not in disk.names(directory):
         return CatchUpMarker.NONE

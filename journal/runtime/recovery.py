@@ -176,7 +176,7 @@ def verify_journal(disk: Disk, directory: str) -> EventLog:
 
 
 def _is_catching_up(disk: Disk, directory: str) -> bool:
-    return read_mark(disk, directory, if_damaged=CatchUpMarker.BEHIND) is not CatchUpMarker.NONE
+    return read_mark(disk, directory) is not CatchUpMarker.NONE
 
 
 def _find_gap(disk: Disk, directory: str, log: RaftLog, applied: int) -> str:
