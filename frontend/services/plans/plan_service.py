@@ -49,7 +49,7 @@ from frontend.sql.plan.snapshot_privileges import Snapshot, history_denial
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics
-from frontend.sql.routines.results import ALL, Nesting, limited
+from frontend.sql.routines.results import ALL, Nesting
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
@@ -405,7 +405,6 @@ class PlanService:
         nesting: Nesting | None = None,
     ) -> PlannedStatement:
         if nesting is not None:
-            node = limited(node, nesting.rows_max)
             variables = Variables((), {}, {}, relation=nesting.relation, transition_tables=nesting.transition_tables)
         if self.profile.is_strict:
             check_syntax(node)

@@ -23,6 +23,7 @@ from frontend.sql.binder.operations import require_equality, signature
 from frontend.sql.binder.scopes import TableSource, VirtualSource
 from frontend.sql.binder.sorting import bind_sort_items, make_sort_key
 from frontend.sql.binder.statement import Query, reference
+from frontend.sql.binder.volatile_calls import note_result, varies
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent, has_hash, has_subquery
@@ -159,7 +160,8 @@ def bind_ordered_set(
 def register_aggregate(query: Query, call: logical.AggregateCall, node: ast.FunctionCall) -> logical.Expression:
     """Register an aggregate at its query level and return a reference to its result column.
 
-    Equal calls share one column. Raises 42803 if the aggregate is nested or not allowed in the current clause.
+    Equal calls share one column unless they are volatile. Raises 42803 if the aggregate is nested or not allowed in the
+    current clause.
     """
     inner = (call.arguments, call.filter, call.order_by, call.direct)
     owner = level_of(query, (call.arguments, call.filter, call.order_by))
@@ -170,10 +172,15 @@ def register_aggregate(query: Query, call: logical.AggregateCall, node: ast.Func
             raise SqlError("42803", message, position=item.position)
     _check_nesting(owner, inner)
     check_aggregate(owner, node.position)
+    is_separate = query.binding.volatile and varies(owner, call)
     for existing, column in owner.aggregates:
-        if existing == call:
+        if existing == call and not is_separate:
             return reference(column, node.position)
     column = inherit(query.binding, owner.column(node.names[-1], call.type), call.arguments, is_call=True)
+    if is_separate:
+        note_result(owner, call, column, owner.aggregates)
+        if call.order_by:  # A sort key that repeats an argument has its value.
+            query.binding.compare_as_written(call.order_by)
     owner.aggregates.append((call, column))
     owner.aggregate_position = owner.aggregate_position or node.position
     return reference(column, node.position)

@@ -29,7 +29,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.walk import free_columns, map_children
+from frontend.sql.plan.walk import free_columns, is_volatile, map_children
 from frontend.types import oids
 from storage.catalog.objects import Routine
 from storage.catalog.type_oids import is_user_type
@@ -50,14 +50,18 @@ def bind_call(query: Query, node: ast.FunctionCall) -> logical.Expression:
 def place_set_returning(query: Query, bound: logical.SetReturningCall, name: str) -> logical.Expression:
     """Register a set-returning call of a select list and return a reference to its result column.
 
-    Equal calls share one column.
+    Equal calls share one column, until `separate_sets` decides otherwise.
     """
     for existing, column in query.set_returning:
+        if existing.proc_oid == bound.proc_oid and is_volatile(bound):
+            query.binding.compare_as_written(bound)
         if existing == bound:
             return reference(column, bound.position)
     column = query.column(name, bound.type, bound.typmod, bound.columns or None)
     inherit(query.binding, column, [bound], is_call=True)
     query.set_returning.append((bound, column))
+    if query.binding.volatile and is_volatile(bound):
+        query.first_alike[column.id] = column.id
     return reference(column, bound.position)
 
 

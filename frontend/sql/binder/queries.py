@@ -34,6 +34,15 @@ from frontend.sql.binder.scopes import Source
 from frontend.sql.binder.sorting import default_sort_key, make_sort_key, unique_sort_keys
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_targets
+from frontend.sql.binder.volatile_calls import (
+    drop_replaced_calls,
+    is_alike,
+    keep_literals,
+    separate_sets,
+    share_window_keys,
+    varies,
+    with_identity,
+)
 from frontend.sql.binder.windows import bind_window_clause
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -131,7 +140,7 @@ def find_target(
             found: int | None = None
             for place, target in enumerate(targets):
                 if target.name == name:
-                    if found is not None and not equivalent(targets[found].expression, target.expression):
+                    if found is not None and not is_alike(query, targets[found].expression, target.expression):
                         raise SqlError("42702", f'{clause} "{name}" is ambiguous', position=node.position)
                     found = place if found is None else found
             if found is not None:
@@ -147,7 +156,7 @@ def find_target(
     with query.clause(clause):
         value = bind(query, node)
     for place, target in enumerate(targets):
-        if equivalent(target.expression, value):
+        if is_alike(query, target.expression, value):
             return place, target.expression
     return None, value
 
@@ -162,6 +171,9 @@ class SelectBody(Body):
         if node.windows:
             bind_window_clause(query, node.windows)
         self.targets = bind_targets(query, node.targets)
+        if query.set_returning and not node.group_by:
+            separate_sets(query, self.targets)
+        self._volatile_keys: list[tuple[int | None, logical.Expression]] = []
         self.where = bind_clause(query, node.where, "WHERE") if node.where else None
         self.having = bind_clause(query, node.having, "HAVING") if node.having else None
         self.order_by = [self._sort_item(item) for item in node.order_by]
@@ -174,15 +186,32 @@ class SelectBody(Body):
         self.count, self.offset = bind_limit(query, node)
         self.locks = bind_locking(query, node) if node.locking else ()
 
+    def _find_key(self, node: ast.Expression, clause: str) -> tuple[int | None, logical.Expression]:
+        """Call `find_target`. Volatile keys are then equal exactly if they have one value."""
+        query = self.query
+        place, value = find_target(query, self.targets, node, clause)
+        if not (query.binding.volatile and varies(query, value)):
+            return place, value
+
+        keep_literals(query, value)
+        alike = [(other, known) for other, known in self._volatile_keys if is_alike(query, known, value)]
+        for other, known in alike:
+            if other == place:
+                return place, known
+        if alike and place is not None:
+            value = self.targets[place].expression = with_identity(value, place + 1)
+        self._volatile_keys.append((place, value))
+        return place, value
+
     def _sort_item(self, item: ast.SortItem) -> SortItem:
-        place, value = find_target(self.query, self.targets, item.expression, "ORDER BY")
+        place, value = self._find_key(item.expression, "ORDER BY")
         key = make_sort_key(self.query, value, item)
         if place is not None and key.expression is not value:
             self.targets[place].expression = key.expression
         return SortItem(key, place)
 
     def _group_expression(self, node: ast.Expression) -> tuple[int | None, logical.Expression]:
-        place, value = find_target(self.query, self.targets, node, "GROUP BY")
+        place, value = self._find_key(node, "GROUP BY")
         if value.type == oids.UNKNOWN:
             value = coerce(self.query.binding, value, oids.TEXT, "i")
             if place is not None:
@@ -208,7 +237,7 @@ class SelectBody(Body):
         found: list[tuple[int | None, logical.Expression]] = []
         places: list[int] = []
         for node in self.node.distinct:
-            place, value = find_target(query, self.targets, node, "DISTINCT ON")
+            place, value = self._find_key(node, "DISTINCT ON")
             value = unknown_to_text(query.binding, value)
             require_equality(query.binding, value.type, value.position)
             sorted_by = [item.key.expression for item in self.order_by]
@@ -247,10 +276,32 @@ class SelectBody(Body):
     def finish(self) -> logical.Plan:
         query = self.query
         plan = join_sources(self.sources, self.where)
+        if query.binding.volatile:
+            self._share_keys()
         if self.keys or self.sets is not None or query.aggregates or self.having is not None or query.groupings:
             plan = self._grouped(plan)
+        if query.windows:
+            plan = self._windowed(plan)
+        if query.set_returning:
+            if self._expands_late():
+                return wrap_with(query, self._sorted_before_sets(plan))
+            plan = self._expanded(plan, query.set_returning)
+        plan = self._ordered_distinct(plan) if self.node.distinct is not None else self._ordered(plan)
+        return wrap_with(query, plan)
+
+    def _share_keys(self) -> None:
+        """Resolve the volatile keys of windows, and remove the calls that keys no longer use."""
+        entries = [*[target.expression for target in self.targets], *[value for _, value in self._volatile_keys]]
+        share_window_keys(self.query, entries)
+        if self.query.first_alike:
+            drop_replaced_calls(self.query, (*entries, self.having))
+
+    def _windowed(self, plan: logical.Plan) -> logical.Plan:
+        query = self.query
         windows = tuple([(window.partition_by, window.order_by, window.frame) for window in query.windows])
         plan, query.set_returning = sets_below(plan, query, windows)
+        if query.binding.volatile:
+            plan = self._with_window_keys(plan)
         for window in query.windows:
             columns = plan.columns + tuple([column for _, column in window.calls])
             plan = logical.Window(
@@ -261,12 +312,36 @@ class SelectBody(Body):
                 frame=window.frame,
                 calls=tuple([call for call, _ in window.calls]),
             )
-        if query.set_returning:
-            if self._expands_late():
-                return wrap_with(query, self._sorted_before_sets(plan))
-            plan = self._expanded(plan, query.set_returning)
-        plan = self._ordered_distinct(plan) if self.node.distinct is not None else self._ordered(plan)
-        return wrap_with(query, plan)
+        return plan
+
+    def _with_window_keys(self, plan: logical.Plan) -> logical.Plan:
+        """Compute each volatile key of the windows once, also for the later expressions that repeat it."""
+        query = self.query
+        made: list[tuple[logical.Expression, logical.Column]] = []
+        for window in query.windows:
+            for value in (*window.partition_by, *[key.expression for key in window.order_by]):
+                if is_volatile(value) and all(value != known for known, _ in made):
+                    made.append((value, query.new_column("window_key", value)))
+        if not made:
+            return plan
+
+        def computed(expression: logical.Expression) -> logical.Expression | None:
+            return next((reference(column, expression.position) for key, column in made if key == expression), None)
+
+        for target in self.targets:
+            target.expression = rewrite(target.expression, computed)
+        for item in self.order_by:
+            item.key = rewrite(item.key, computed)
+        self.distinct_on = list(rewrite(tuple(self.distinct_on), computed))
+        query.set_returning = list(rewrite(tuple(query.set_returning), computed))
+        for window in query.windows:
+            window.partition_by, window.order_by = rewrite((window.partition_by, window.order_by), computed)
+            window.calls = list(rewrite(tuple(window.calls), computed))
+        return logical.Project(
+            columns=(*plan.columns, *[column for _, column in made]),
+            input=plan,
+            expressions=(*map(reference, plan.columns), *[value for value, _ in made]),
+        )
 
     def _expands_late(self) -> bool:
         """Check whether set-returning calls run after DISTINCT ON, or after the sort if volatile calls can show that.
@@ -304,8 +379,6 @@ class SelectBody(Body):
         if wanted:
             compared = self._grouping_keys(rewrite(tuple(wanted), computed))
             plan = logical.Distinct(columns=plan.columns, input=plan, on=compared)
-        if is_volatile(keys):
-            query.binding.compare_as_written(keys)
         for target in self.targets:
             target.expression = rewrite(target.expression, computed)
         calls = rewrite(tuple(query.set_returning), computed)
@@ -327,8 +400,6 @@ class SelectBody(Body):
         if any(not isinstance(each, logical.ColumnRef) and free_columns(each) & made for each in (*values, *keys)):
             return plan
         assert isinstance(plan, logical.ProjectSet)
-        if keys:
-            self.query.binding.compare_as_written(tuple(keys))
         for place, target in enumerate(self.targets):
             items = [item for item in self.order_by if item.target == place]
             if is_volatile(value := target.expression) and (items or not keys or self.node.distinct is not None):
@@ -402,21 +473,21 @@ class SelectBody(Body):
             return self._limited_output(plan)
         late = [each.expression for each in self.targets if is_volatile(each.expression)]
         if late:
-            if is_volatile(keys):
-                self.query.binding.compare_as_written(keys)
             return self._limited_output(self._sorted_by_columns(plan, keys))
         return self._with_extra_keys(plan, [item.key for item in self.order_by], None)
 
     def _sorted_by_columns(self, plan: logical.Plan, keys: Sequence[logical.SortKey]) -> logical.Plan:
         """Compute each sort key once, also for the targets that repeat it, and leave the other targets for later."""
+        outputs = [target.expression for target in self.targets]
         values = [key.expression for key in keys]
+        values.sort(key=lambda value: outputs.index(value) if value in outputs else len(outputs))  # PostgreSQL's order
         added = [self.query.new_column("sort_key", value) for value in values]
         for target in self.targets:
             if target.expression in values:
                 target.expression = reference(added[values.index(target.expression)])
         columns = (*plan.columns, *added)
         plan = logical.Project(columns=columns, input=plan, expressions=(*map(reference, plan.columns), *values))
-        keys = [replace(key, expression=reference(column)) for key, column in zip(keys, added, strict=True)]
+        keys = [replace(key, expression=reference(added[values.index(key.expression)])) for key in keys]
         return logical.Sort(columns=columns, input=plan, keys=tuple(keys))
 
     def _grouping_keys(self, values: Sequence[logical.Expression]) -> tuple[logical.Expression, ...]:

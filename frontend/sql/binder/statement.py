@@ -598,6 +598,7 @@ class Query:
         self.lateral_active = False
         self.aggregates: list[tuple[logical.AggregateCall, logical.Column]] = []
         self.aggregate_position = 0
+        self.first_alike: dict[int, int] = {}  # for a volatile call's result column, the first that is written alike
         self.groupings: list[tuple[tuple[logical.Expression, ...], logical.Column, int]] = []
         self.window_definitions: list[WindowSpecification] = []
         self.windows: list[WindowSpecification] = []

@@ -15,6 +15,7 @@ from frontend.sql.binder.operations import apply_operator, require_equality, sig
 from frontend.sql.binder.resolution import find_operator
 from frontend.sql.binder.sorting import bind_sort_items
 from frontend.sql.binder.statement import Query, WindowSpecification, reference
+from frontend.sql.binder.volatile_calls import note_result, varies, written_form
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
@@ -71,10 +72,13 @@ def bind_window_call(
         filter=condition,
         star=node.star,
     )
+    is_separate = query.binding.volatile and varies(query, call)
     for existing, column in window.calls:
-        if existing == call:
+        if existing == call and not is_separate:
             return reference(column, node.position)
     column = inherit(query.binding, query.column(node.names[-1], result), arguments, is_call=True)
+    if is_separate:
+        note_result(query, call, column, window.calls)
     window.calls.append((call, column))
     return reference(column, node.position)
 
@@ -91,11 +95,8 @@ def _window_for(query: Query, over: ast.WindowDefinition) -> WindowSpecification
     else:
         specification = bind_window_definition(query, over)
     for known in query.windows:
-        if (
-            known.partition_by == specification.partition_by
-            and known.order_by == specification.order_by
-            and known.frame == specification.frame
-        ):
+        keys = [written_form(query, (each.partition_by, each.order_by)) for each in (known, specification)]
+        if keys[0] == keys[1] and known.frame == specification.frame:
             return known
     query.windows.append(specification)
     return specification

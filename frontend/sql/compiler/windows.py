@@ -40,8 +40,9 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
     plans: list[WindowCallPlan] = []
 
     def position(expression: logical.Expression) -> int:
-        if expression not in arguments:
+        if expression not in arguments or walk.is_volatile(expression):
             arguments.append(expression)
+            return len(arguments) - 1
         return arguments.index(expression)
 
     for _, call in calls:

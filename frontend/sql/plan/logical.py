@@ -117,6 +117,7 @@ class Call(Expression):
     columns: tuple[Column, ...] = ()  # the fields of the result, if the function has several OUT parameters
     collator: Collator | None = None
     input_collation: int = 0  # for a user-defined function, the OID of the collation that its parameters inherit
+    identity: int = 0  # differs between volatile keys that are written alike (`binder/volatile_calls.py`)
 
 
 @plan_node

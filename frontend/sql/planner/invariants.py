@@ -2,7 +2,8 @@
 
 - Outer references: every referenced column has a producer. Only the right side of a LATERAL join refers to its left
   side. A result that is computed once for many outer rows refers to none of them.
-- Volatility: no call of a volatile function is duplicated or used as an index or hash table key.
+- Volatility: no call of a volatile function is duplicated or used as an index or hash table key. None that is
+  computed for every row of the result is lost.
 - Security barriers: no outside expression that could leak a row is evaluated before the barrier's conditions.
 
 The checks compare the bound plan with the final plan, so they cover every rewrite without depending on any.
@@ -22,8 +23,8 @@ def check(bound: logical.Plan, planned: logical.Plan) -> None:
     """Check that planning has preserved the outer references, volatile calls and security barriers of `bound`.
 
     Raises AssertionError, which the client sees as XX000, if `planned` uses a column that is not available, duplicates
-    a volatile call or uses it as a lookup key, or evaluates an expression that could leak a row before a security
-    barrier.
+    or loses a volatile call or uses it as a lookup key, or evaluates an expression that could leak a row before a
+    security barrier.
     """
     _check_outer_references(bound, planned)
     _check_volatility(bound, planned)
@@ -69,8 +70,27 @@ def _volatile_calls(plan: logical.Plan) -> Counter[tuple[object, ...]]:
     return calls
 
 
+def _required_calls(plan: logical.Plan) -> Iterator[logical.Expression]:
+    """Yield the volatile calls that are whole output columns, keys or aggregate arguments on the way to the result.
+
+    Other calls may disappear with a constant condition or a NULL argument.
+    """
+    if isinstance(plan, logical.Project | logical.ProjectSet | logical.Aggregate | logical.Window):
+        for expression in walk.expressions_of(plan):
+            if isinstance(expression, logical.Call | logical.SetReturningCall) and expression.volatile == "v":
+                is_foldable = expression.strict and any(
+                    isinstance(item, logical.Constant) and item.value is None for item in walk.walk(expression)
+                )
+                if not is_foldable:
+                    yield expression
+    if not isinstance(plan, logical.Filter) and isinstance(source := getattr(plan, "input", None), logical.Plan):
+        yield from _required_calls(source)
+
+
 def _check_volatility(bound: logical.Plan, planned: logical.Plan) -> None:
-    _require(_volatile_calls(planned) <= _volatile_calls(bound), "a call of a volatile function was copied")
+    calls = _volatile_calls(planned)
+    _require(calls <= _volatile_calls(bound), "a call of a volatile function was copied")
+    _require(all(_origin(call) in calls for call in _required_calls(bound)), "a call of a volatile function was lost")
     for node in walk.walk(planned):
         keys: object = ()
         if isinstance(node, HashLookup):

@@ -322,11 +322,14 @@ class _Compiler:
     def using(self, source: tree.Dynamic) -> str:
         return _tuple([self.value(argument, conversions.with_type) for argument in source.arguments])
 
-    def result(self, source: tree.Sql | tree.Dynamic, rows_max: int) -> tuple[str, str]:
-        """Emit a statement, and return (the local for its `Result`, the arguments of `shown_parameters` for it)."""
+    def result(self, source: tree.Sql | tree.Dynamic, rows_max: int, computed_max: int = ALL) -> tuple[str, str]:
+        """Emit a statement, and return (the local for its `Result`, the arguments of `shown_parameters` for it).
+
+        The numbers are those of `sites.Query`. As in PostgreSQL, EXECUTE computes all rows in any case.
+        """
         result = self.module.fresh("result")
         if isinstance(source, tree.Sql):
-            query = sites.Query(self.layout, source, rows_max)
+            query = sites.Query(self.layout, source, rows_max, computed_max=computed_max)
             values = self.values(query.variables)
             self.line(f"{result} = {self.name(query)}.run(session, {values})")
             return result, f"{self.name([self.layout.columns[each.number] for each in query.variables])}, {values}"
@@ -639,7 +642,10 @@ class _Compiler:
             self.set_all(call.assigned, f"{self.name(call)}.run(session, {self.values(call.variables)})")
             return
         needs_one = into is not None and (into.strict or isinstance(statement, _WRITES))
-        result, parameters = self.result(source, 0 if into is None else 2 if needs_one or statement is None else 1)
+        if into is None:
+            result, parameters = self.result(source, 0)
+        else:
+            result, parameters = self.result(source, 1, computed_max=2 if needs_one else 1)
         if node.kind == "SQL statement" and into is None:
             self.line(f"count = {self.call(statements.require_no_rows, result, isinstance(statement, ast.Select))}")
         else:

@@ -12,7 +12,7 @@ from frontend.sql.parser import ast
 from storage.encoding.records import Record
 
 ALL = -1
-"""In place of a number of rows to keep."""
+"""In place of a number of rows to keep or to compute."""
 
 ON_DEMAND = -2
 """Like `ALL`, except that a query with side effects computes its rows through `Result.fetch`."""
@@ -22,18 +22,26 @@ ONE_BY_ONE = -3
 
 
 class Nesting(NamedTuple):
-    """What the plan of a statement without variables takes from its routine. See `Variables` and `limited`."""
+    """What the plan of a statement without variables takes from its routine. See `Variables`."""
 
     relation: int
     transition_tables: tuple[str, ...]
-    rows_max: int
 
 
-def limited(node: ast.Statement, rows_max: int) -> ast.Statement:
-    """Give a query without a LIMIT the number of rows to keep as one."""
-    if rows_max > 0 and isinstance(node, ast.Select) and node.limit is None:
-        return msgspec.structs.replace(node, limit=ast.Constant("integer", str(rows_max)))
-    return node
+def limited(node: ast.Statement, computed_max: int) -> ast.Statement:
+    """Return a query that stops after `computed_max` rows, which may be `ALL`. Other statements run to completion."""
+    if computed_max == ALL or not isinstance(node, ast.Select):
+        return node
+    own, limit = node.limit, ast.Constant("integer", str(computed_max))
+    if own is None:
+        return msgspec.structs.replace(node, limit=limit)
+    if isinstance(own, ast.Constant) and own.kind == "integer" and own.value == "1" and not node.with_ties:
+        return node
+
+    # The query's own LIMIT must still be evaluated and checked. A WITH clause that writes must stay at the top.
+    inner = ast.SubqueryItem(msgspec.structs.replace(node, with_=None), None)
+    every_column = ast.Target(ast.ColumnReference([], star=True))
+    return ast.Select(targets=[every_column], from_=[inner], with_=node.with_, limit=limit, position=node.position)
 
 
 class Result(NamedTuple):

@@ -35,7 +35,7 @@ from frontend.sql.parser.statements import parse
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.planner.rewrite import simplify_tree
-from frontend.sql.routines.results import Nesting, Result, limited
+from frontend.sql.routines.results import ALL, Nesting, Result, limited
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.records import field_types, field_typmods
@@ -275,8 +275,9 @@ class Query(Site):
     """A statement.
 
     Args:
-        rows_max: The number of rows to keep, or `ALL`. A query without a LIMIT of its own computes no more.
+        rows_max: The number of rows to keep, or `ALL`.
         described: The statement's line of CONTEXT, if it is not the usual one.
+        computed_max: The number of rows after which a query stops, or `ALL`. It limits side effects and ROW_COUNT.
     """
 
     is_lifted: Literal[False] = False
@@ -288,9 +289,11 @@ class Query(Site):
         rows_max: int,
         given: Iterable[Variable] = (),
         described: str | None = None,
+        *,
+        computed_max: int = ALL,
     ) -> None:
         super().__init__(layout, sql, given)
-        node = limited(sql.statement, rows_max)
+        node = limited(sql.statement, computed_max)
         self._is_call = isinstance(node, ast.Call) and not ast.is_job_wait(node)
         self.node = ast.query_of_call(node) if isinstance(node, ast.Call) and self._is_call else node
         self.text = sql.text
@@ -328,11 +331,11 @@ class LiftedQuery:
     @property
     def node(self) -> ast.Statement:
         """Parse the statement with its literals in place."""
-        return limited(parse(self.text)[0].statement, self.rows_max)
+        return parse(self.text)[0].statement
 
     def binder_variables(self, values: Values) -> binder.Variables:
         """Describe the routine to the binder."""
-        relation, transition_tables, _ = self.nesting
+        relation, transition_tables = self.nesting
         return binder.Variables((), {}, {}, relation=relation, transition_tables=transition_tables)
 
     def run(self, session: Session, literals: Values) -> Result:
@@ -412,7 +415,7 @@ class Evaluation(Conversion):
     ) -> None:
         super().__init__(layout, finish, given, sql, more)
         kind = "SQL expression" if more is None else "PL/pgSQL assignment"
-        self._query = Query(layout, sql, 2, self.variables, f'{kind} "{sql.text}"')
+        self._query = Query(layout, sql, 2, self.variables, f'{kind} "{sql.text}"', computed_max=2)
         self.in_place: logical.Expression | None = None
 
     def bind_in_place(self, context: Context) -> logical.Expression | None:

@@ -55,17 +55,26 @@ def queries_of(routine: Routine, types: CallTypes, *, is_stored: bool = False) -
     inputs = [column for column, each in zip(types.parameters, routine.parameters, strict=True) if each.mode in "ibv"]
     variables, namespace = _namespace(routine.name, inputs)
     statements = parsed_body(types.binding.catalog, routine, is_stored=is_stored)
-    rows_max = 0 if types.result == oids.VOID else ALL if routine.returns_set else 1
-    return [
-        sites.Query(
-            sites.Layout(inputs, sites.Validity(), stored=routine.body if is_stored else ""),
-            Sql(statement, written_text(routine.body), namespace),
-            rows_max if place == len(statements) else 0,
-            variables,
-            f'SQL function "{routine.name}" statement {place}',
-        )
-        for place, statement in enumerate(statements, 1)
-    ]
+    queries = []
+    for place, statement in enumerate(statements, 1):
+        if place < len(statements) or types.result == oids.VOID:
+            rows_max, computed_max = 0, ALL
+        elif routine.returns_set:
+            rows_max, computed_max = ALL, ALL
+        else:
+            rows_max, computed_max = 1, 1 if _may_stop_early(statement) else ALL
+        layout = sites.Layout(inputs, sites.Validity(), stored=routine.body if is_stored else "")
+        sql = Sql(statement, written_text(routine.body), namespace)
+        described = f'SQL function "{routine.name}" statement {place}'
+        queries.append(sites.Query(layout, sql, rows_max, variables, described, computed_max=computed_max))
+    return queries
+
+
+def _may_stop_early(node: ast.Statement) -> bool:
+    """Check whether a last statement computes only the rows that the caller reads: it is a query without DML."""
+    if not isinstance(node, ast.Select):
+        return False
+    return node.with_ is None or all(isinstance(table.query, ast.Select) for table in node.with_.tables)
 
 
 def validate(context: Context, routine: Routine, types: CallTypes) -> None:
@@ -190,7 +199,8 @@ class _SqlFunction:
 
     def __init__(self, routine: Routine, types: CallTypes, use: CallUse) -> None:
         self._queries = queries_of(routine, types, is_stored=routine.is_standard_body)
-        if use == "select list" and types.result != oids.VOID and self._queries:
+        has_rows = types.result != oids.VOID and self._queries
+        if use == "select list" and has_rows and _may_stop_early(self._queries[-1].node):
             self._queries[-1].rows_max = ONE_BY_ONE
         self._later = self._queries[1:]
         self._name, self._returns_set, self._result = routine.name, routine.returns_set, types.result

@@ -258,7 +258,7 @@ class Dynamic:
     def __init__(self, layout: sites.Layout, rows_max: int) -> None:
         self._layout = layout
         self._rows_max = rows_max
-        self._nesting = Nesting(layout.relation, layout.transition_tables, rows_max)
+        self._nesting = Nesting(layout.relation, layout.transition_tables)
         self._queries: dict[tuple[str, tuple[int, ...]], list[sites.Query]] = {}
 
     def queries(self, session: Session, text: str | None, arguments: Sequence[Record]) -> list[sites.Query]:

@@ -21,7 +21,12 @@ from frontend.sql.deparse.stored_text import current_text, parsed_expression, pr
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import FunctionCall, Node, TableItem
 from frontend.sql.parser.nonstandard_strings import as_shown
-from frontend.sql.system_catalog.operator_schemas import operator_text, qualify_operators, with_qualified_operators
+from frontend.sql.system_catalog.operator_schemas import (
+    operator_text,
+    qualify_operators,
+    resolved_names,
+    with_qualified_operators,
+)
 from frontend.sql.text_search import objects as text_search
 from frontend.types.collations import written_collation
 from storage.catalog.catalog import Catalog
@@ -377,13 +382,14 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
 
 def view_definition(context: Context, view: AnyView, *, readable: bool = False) -> str:
     """Return a view's query as pg_get_viewdef does: schemas only where needed, and a final semicolon."""
-    from frontend.sql.deparse.layout import deparse_view
+    from frontend.sql.deparse.layout import deparse_view, name_columns
 
     query = private_tree(context.catalog, view.query, "query")
     qualify_operators(context, query)
-    tables = remove_visible_schemas(context, query)
     names = [column.name for column in view.columns]
-    text = deparse_view(query, names, lambda item: tables.get(id(item), ()), pretty=readable)
+    query = name_columns(query, names, lambda: resolved_names(context, query, view.query))
+    tables = remove_visible_schemas(context, query)
+    text = deparse_view(query, lambda item: tables.get(id(item), ()), pretty=readable)
     return as_shown(context, shortened(context, text + ";"))
 
 

@@ -16,8 +16,9 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Operator
 from frontend.evaluation.context import Context
 from frontend.sql.binder import bind_stored
+from frontend.sql.binder.definitions import casts_of
 from frontend.sql.binder.resolution import resolve_operator
-from frontend.sql.binder.statement import StatementBinding, Variables
+from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding, Variables
 from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.parser import ast
@@ -46,6 +47,15 @@ class Inspection(StatementBinding):
 def _has_hidden_extensions(context: Context) -> bool:
     catalog = context.catalog
     return any(schema_of(catalog, name) not in context.search_path for name in catalog.extensions)
+
+
+def resolved_names(context: Context, query: ast.Select, stored: str) -> ResolvedShorthand:
+    """Bind the tree of a stored query, and return what its expressions mean, as far as it can still be bound."""
+    binding = Inspection(context)
+    binding.casts = casts_of(context.catalog, stored)
+    spelling = binding.spelling = ResolvedShorthand()
+    bind_stored(binding, None, query)
+    return spelling
 
 
 def qualify_operators(

@@ -70,7 +70,7 @@ class _Speller:
         for reference, qualifier, _ in self._spelling.columns:
             reference.names = [qualifier, reference.names[-1]]
         if isinstance(statement, ast.Select):
-            name_targets(statement, ())
+            name_targets(statement)
             for target in statement.targets:
                 target.alias = None if target.alias == NO_NAME else target.alias
         for node in ast.nodes(statement):

@@ -108,6 +108,18 @@ def test_duplicated_volatile_call_is_detected() -> None:
         invariants.check(bound, broken)
 
 
+@pytest.mark.parametrize(
+    "targets", ["random(), random()", "sum(random()), sum(random())", "sum(random()) OVER (), sum(random()) OVER ()"]
+)
+def test_volatile_call_that_is_lost_is_detected(targets: str) -> None:
+    bound, planned = plans(f"SELECT {targets} FROM account")
+    invariants.check(bound, planned)
+    _, second = filter(walk.is_volatile_call, walk.walk(planned))
+    constant = logical.Constant(type=second.type, value=0.5)
+    with pytest.raises(AssertionError, match="was lost"):
+        invariants.check(bound, walk.rewrite(planned, lambda item: constant if item is second else None))
+
+
 @pytest.mark.parametrize("guard", ["cents > 0", "cents + 0 > (SELECT min(cents) FROM account)"])
 def test_condition_pushed_below_a_security_barrier_is_detected(guard: str) -> None:
     bound, _ = plans(f"SELECT * FROM (SELECT owner FROM account WHERE {guard}) v WHERE owner::int = 7")
