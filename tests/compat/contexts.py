@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_string
 from tests.compat.differential import Answer, Query, Side, parse_script
 
 _QUERY = re.compile(r"(SELECT|VALUES|TABLE|WITH|\(|(INSERT|UPDATE|DELETE)\b.*\bRETURNING)", re.IGNORECASE | re.DOTALL)
@@ -28,6 +28,9 @@ _NOT_REPEATABLE = re.compile(
 """Matches queries whose effects outlast a rollback or that would see their context, and several statements."""
 _CATALOG = re.compile(r"\b(pg_(?!typeof|get_)\w+\b(?!\()|information_schema)", re.IGNORECASE)
 """Matches the system relations, which show the view or function that a context creates."""
+
+_VARYING = re.compile(r"\d\d:\d\d:\d\d\.\d+|\w{8}-\w{4}-4\w{3}-\w{4}-\w{12}")
+"""Matches the times and random UUIDs that defaults put into tables."""
 
 _numbers = count()
 _RELATIONS = """
@@ -127,9 +130,13 @@ class _Runner:
     """Runs the cases of one query on one server."""
 
     def __init__(self, side: Side, query: Query, *, is_in_transaction: bool, may_write: bool) -> None:
-        self._side, self._query, self._may_write = side, query, may_write
+        self._side, self._query = side, query
         self._begin = "SAVEPOINT ctx" if is_in_transaction else "BEGIN"
         self._rollback = "ROLLBACK TO ctx; RELEASE ctx" if is_in_transaction else "ROLLBACK"
+        listed = self._rows(f"{self._begin}; {_RELATIONS}") if may_write else []
+        self._relations = [((name or b"").decode(), (kind or b"").decode()) for name, kind in listed]
+        if may_write:
+            self._ask(self._rollback)
 
     def _ask(self, sql: str) -> Answer:
         return self._side.ask(Query(sql, self._query.line, self._query.connection))
@@ -163,7 +170,7 @@ class _Runner:
             return Outcome(result.error["sqlstate"], remarks=f"{result.error['message']} {outcome.remarks}")
         outcome.rows, outcome.names = list(result.rows), [name for name, *_ in result.columns]
         outcome.notices = [notice["message"] for notice in answer.notices]
-        if self._may_write:
+        if self._relations:
             outcome.effects = self._contents()
         if self._query.unordered:
             outcome.rows = [] if context.shows_first_row else sorted(outcome.rows, key=repr)
@@ -180,11 +187,16 @@ class _Runner:
 
     def _contents(self) -> list[object]:
         """Return the rows of the script's tables, and the states of its sequences."""
-        contents: list[object] = []
-        for name, kind in self._rows(_RELATIONS):
-            columns = "last_value, is_called" if kind == b"S" else "*"
-            contents.append((name, sorted(self._rows(f"SELECT {columns} FROM {(name or b'').decode()}"), key=repr)))
-        return contents
+        columns = {"S": "last_value, is_called", "r": "*"}
+        reads = [f"SELECT {columns[kind]} FROM {name}" for name, kind in self._relations]
+        results = self._ask("; ".join(reads)).results
+        return [sorted([_VARYING.sub("", repr(row)) for row in result.rows]) for result in results]
+
+    def copy_sequences(self, source: _Runner) -> None:
+        """Give the sequences the states that they have in `source`, so that a difference does not cause others."""
+        for name in [name for name, kind in self._relations if kind == "S"]:
+            for (call,) in source._rows(f"SELECT format('%s, %L', last_value, is_called) FROM {name}"):
+                self._ask(f"SELECT setval({quote_string(name)}, {(call or b'').decode()})")
 
 
 def compare_contexts(script: Path, boreal_dsn: str, oracle_dsn: str, one_in: int = 1) -> Report:
@@ -218,6 +230,8 @@ def _compare(boreal: _Runner, oracle: _Runner, query: Query, script: str, report
         if theirs.is_refused and ours.is_refused:
             return theirs
         report.cases[context.name] += 1
+        if ours != theirs or theirs.sqlstate:
+            boreal.copy_sequences(oracle)
         if ours.sqlstate == "0A000" and theirs.sqlstate != "0A000":
             report.unsupported_count += 1
         elif ours != theirs:

@@ -56,6 +56,7 @@ class Suite:
         arguments: pytest's arguments, in which PORT stands for the server's.
         passes_min: The number of tests that pass at least. A suite skips tests if the server seems to lack a feature.
         setup: The statements that prepare the server.
+        sample: Git pathspecs that select some files of a large repository.
     """
 
     source: str
@@ -65,6 +66,7 @@ class Suite:
     arguments: tuple[str, ...]
     passes_min: int
     setup: tuple[str, ...] = ()
+    sample: tuple[str, ...] = ()
 
 
 SUITES = {
@@ -160,7 +162,7 @@ def _archive(suite: Suite, repository: str) -> bytes:
     git = "git", "--git-dir", repository
     subprocess.run([*git, "init", "-q", "--bare"], check=True)
     subprocess.run([*git, "fetch", "-q", "--depth=1", suite.source, suite.digest], check=True, timeout=300)
-    return subprocess.check_output([*git, "archive", "--prefix=source/", suite.digest])
+    return subprocess.check_output([*git, "archive", "--prefix=source/", suite.digest, *suite.sample])
 
 
 @contextmanager

@@ -49,7 +49,7 @@ from frontend.sql.plan.snapshot_privileges import Snapshot, history_denial
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics
-from frontend.sql.routines.results import ALL, Nesting
+from frontend.sql.routines.results import Nesting
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
@@ -326,7 +326,7 @@ class PlanService:
             with suppress(SqlError):  # Planning `node` reports the error with its position in the whole statement.
                 if variables is None:
                     return self.plan_text(context, Parsed(node, text, 1), None)
-                nesting = Nesting(variables.relation, variables.transition_tables, ALL)
+                nesting = Nesting(variables.relation, variables.transition_tables)
                 return self.plan_dynamic(context, text, key, literals, nesting)
         if variables is not None:
             return self.plan_nested(context, node, arguments, text), arguments.values

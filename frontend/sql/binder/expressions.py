@@ -667,13 +667,13 @@ def _field_as_function(
 @binds(ast.SubqueryExpression)
 def bind_subquery(query: Query, node: ast.SubqueryExpression) -> logical.Expression:
     """Bind (SELECT …), EXISTS (SELECT …) or ARRAY(SELECT …)."""
-    from frontend.sql.binder.queries import bind_inner_query
+    from frontend.sql.binder.queries import bind_exists, bind_inner_query
 
     check_subquery(query, node.position)
-    plan = bind_inner_query(query, node.query)
     position = node.position
     if node.kind == "exists":
-        return logical.Exists(type=oids.BOOL, plan=plan, position=position)
+        return logical.Exists(type=oids.BOOL, plan=bind_exists(query, node.query), position=position)
+    plan = bind_inner_query(query, node.query)
     if len(plan.columns) != 1:
         raise SqlError("42601", "subquery must return only one column", position=position)
     column = plan.columns[0]

@@ -80,6 +80,32 @@ def bind_inner_query(query: Query, node: ast.Select) -> logical.Plan:
     return bind_query(query.binding, node, query).finish()
 
 
+def bind_exists(query: Query, node: ast.Select) -> logical.Plan:
+    """Bind the subquery of EXISTS. Where PostgreSQL ignores its select list and keys, their calls have no effects."""
+    body = bind_query(query.binding, node, query)
+    plan = body.finish()  # It reports the errors of the ignored clauses too.
+    if not (query.binding.volatile and isinstance(body, SelectBody) and is_volatile(plan)):
+        return plan
+    level = body.query
+    if level.aggregates or level.windows or level.groupings or body.has_sets or body.sets is not None:
+        return plan
+    if body.having is not None or body.offset is not None or body.locks:
+        return plan
+
+    query.binding.compare_as_written(body.count)
+    count = body.count
+    while isinstance(count, logical.Cast):
+        count = count.operand
+    match count:
+        case None | logical.Constant(value=None):
+            pass
+        case logical.Constant(value=int(rows)) if rows > 0:
+            pass
+        case _:
+            return plan
+    return wrap_with(level, logical.Project(columns=(), input=body.input, expressions=()))
+
+
 class Body:
     """A bound query whose plan has not been built yet. `targets` are its output columns."""
 
@@ -162,7 +188,7 @@ def find_target(
 
 
 class SelectBody(Body):
-    """A plain SELECT."""
+    """A plain SELECT. `finish` sets `input` (the plan of FROM and WHERE) and `has_sets` (for set-returning calls)."""
 
     def __init__(self, query: Query, node: ast.Select) -> None:
         super().__init__(query, node)
@@ -275,7 +301,8 @@ class SelectBody(Body):
 
     def finish(self) -> logical.Plan:
         query = self.query
-        plan = join_sources(self.sources, self.where)
+        plan = self.input = join_sources(self.sources, self.where)
+        self.has_sets = bool(query.set_returning)
         if query.binding.volatile:
             self._share_keys()
         if self.keys or self.sets is not None or query.aggregates or self.having is not None or query.groupings:

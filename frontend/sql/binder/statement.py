@@ -586,25 +586,26 @@ class Query:
         single_row_insert: True for an INSERT with one VALUES row, which may call set-returning functions.
     """
 
+    locking: Sequence[ast.Locking] = ()
+    lateral_active = False
+    aggregate_position = 0
+    inside_set_returning: str | None = None
+    single_row_insert = False
+
     def __init__(self, binding: StatementBinding, parent: Query | None = None) -> None:
         self.binding = binding
         self.parent = parent
         self.depth: int = 0 if parent is None else parent.depth + 1
         self.namespace: list[NamespaceItem] = []
         self.sources: list[Source] = []
-        self.locking: Sequence[ast.Locking] = ()
         self.common_tables: dict[str, CommonTableEntry] = {}
         self.kind = "SELECT"
-        self.lateral_active = False
         self.aggregates: list[tuple[logical.AggregateCall, logical.Column]] = []
-        self.aggregate_position = 0
         self.first_alike: dict[int, int] = {}  # for a volatile call's result column, the first that is written alike
         self.groupings: list[tuple[tuple[logical.Expression, ...], logical.Column, int]] = []
         self.window_definitions: list[WindowSpecification] = []
         self.windows: list[WindowSpecification] = []
-        self.inside_set_returning: str | None = None
         self.set_returning: list[tuple[logical.SetReturningCall, logical.Column]] = []
-        self.single_row_insert = False
 
     @contextmanager
     def clause(self, kind: str) -> Iterator[None]:

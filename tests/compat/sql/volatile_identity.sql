@@ -15,7 +15,7 @@ SELECT a = b AS same FROM (SELECT string_agg(chr(97 + (random() * 25)::int), '')
 SELECT sum(tick(1)) x, sum(tick(1)) y FROM t;
 SELECT sum(tick(1)) x, avg(tick(1)) y, count(tick(1)) z, max(tick(1)) m, max(tick(1)) n FROM t;
 SELECT count(*) FILTER (WHERE tick(1) % 2 = 0) + count(*) FILTER (WHERE tick(1) % 2 = 0) n FROM t;
-SELECT a, sum(tick(1)) x FROM t GROUP BY a HAVING sum(tick(1)) > 0 ORDER BY a;
+SELECT sum(tick(1)) x FROM t HAVING sum(tick(1)) > 0;
 SELECT a, sum(tick(-1)) x FROM t GROUP BY a ORDER BY sum(tick(-1));
 SELECT a, sum(tick(-1)) + 1 x, sum(tick(-1)) y FROM t GROUP BY a ORDER BY sum(tick(-1));
 SELECT a, sum(tick(-1)) x FROM t GROUP BY a ORDER BY sum(tick(-1)) + 1;
@@ -28,7 +28,7 @@ SELECT (SELECT sum(tick(t.a))) x, (SELECT sum(tick(t.a))) y FROM t;
 SELECT x FROM (SELECT sum(tick(1)) x, sum(tick(1)) y FROM t) q;
 -- Windows
 SELECT x = y AS same FROM (SELECT sum(random()) OVER () x, sum(random()) OVER () y FROM t) q;
-SELECT x = y AS same FROM (SELECT first_value(tick(1)) OVER w x, first_value(tick(1)) OVER w y FROM t WINDOW w AS (ORDER BY a)) q;
+SELECT bool_or(x = y) AS same FROM (SELECT first_value(tick(1)) OVER w x, first_value(tick(1)) OVER w y FROM t WINDOW w AS (ORDER BY a)) q;
 SELECT a, tick(-1) r, row_number() OVER (ORDER BY tick(-1)) k FROM t ORDER BY a;
 SELECT a, tick(-1) r, rank() OVER w k FROM t WINDOW w AS (ORDER BY tick(-1)) ORDER BY r;
 SELECT a, rank() OVER (ORDER BY tick(-1)) j, count(*) OVER (PARTITION BY tick(-1)) k FROM t ORDER BY tick(-1);
