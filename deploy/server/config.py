@@ -458,8 +458,8 @@ class ExecutionSettings(msgspec.Struct, frozen=True):
             every eligible statement immediately, for testing.
         optimizations_off: Names of the optimizations to disable on this node, or `all` (see optimizations.md). For
             diagnosis and testing. Results do not change, but statements may become much slower.
-        check_plans: Debug mode that raises an internal error if a plan has lost an outer reference, duplicated a
-            volatile call, moved a condition past a security barrier, or writes with an outdated schema. It is slower.
+        check_plans: Debug mode that raises an internal error if a plan has lost an outer reference, duplicated or lost
+            a volatile call, moved a condition past a security barrier, or writes with an outdated schema. It is slower.
         busy_poll_us: How long the node polls for a client's next message before it sleeps. 0 disables busy polling.
     """
 

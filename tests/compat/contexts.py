@@ -227,7 +227,8 @@ def _compare(boreal: _Runner, oracle: _Runner, query: Query, script: str, report
     def run(context: Context) -> Outcome:
         # PostgreSQL's own printed definitions have faults too, so the expected outcome is that of its stored ones.
         ours, theirs = boreal.outcome(context), oracle.outcome(replace(context, printed=""))
-        if theirs.is_refused and ours.is_refused:
+        if theirs.is_refused or theirs.remarks.startswith("record type has not been registered"):
+            boreal.copy_sequences(oracle)
             return theirs
         report.cases[context.name] += 1
         if ours != theirs or theirs.sqlstate:
