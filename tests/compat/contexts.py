@@ -32,6 +32,9 @@ _CATALOG = re.compile(r"\b(pg_(?!typeof|get_)\w+\b(?!\()|information_schema)", r
 _VARYING = re.compile(r"\d\d:\d\d:\d\d\.\d+|\w{8}-\w{4}-4\w{3}-\w{4}-\w{12}")
 """Matches the times and random UUIDs that defaults put into tables."""
 
+_NOT_ALLOWED = ("syntax error", "record type has not been registered")
+"""The errors with which PostgreSQL refuses a query in a context only when it runs."""
+
 _numbers = count()
 _RELATIONS = """
     SELECT oid::regclass, relkind FROM pg_class WHERE relnamespace = current_schema()::regnamespace
@@ -227,7 +230,7 @@ def _compare(boreal: _Runner, oracle: _Runner, query: Query, script: str, report
     def run(context: Context) -> Outcome:
         # PostgreSQL's own printed definitions have faults too, so the expected outcome is that of its stored ones.
         ours, theirs = boreal.outcome(context), oracle.outcome(replace(context, printed=""))
-        if theirs.is_refused or theirs.remarks.startswith("record type has not been registered"):
+        if theirs.is_refused or theirs.remarks.startswith(_NOT_ALLOWED):
             boreal.copy_sequences(oracle)
             return theirs
         report.cases[context.name] += 1

@@ -43,6 +43,7 @@ from frontend.sql.binder.updatable_views import (
     check_writable,
     view_target,
 )
+from frontend.sql.binder.volatile_calls import separate_sets
 from frontend.sql.binder.write_targets import (
     by_number,
     default_value,
@@ -247,7 +248,9 @@ class InsertBinding:
         select = node.query
         query.single_row_insert = select is not None and len(select.values or ()) == 1 and not select.repeated
         source, values = self.row_values()
-        source = add_sets(source, query.set_returning)
+        if query.set_returning:
+            values = tuple(separate_sets(query, values))
+            source = add_sets(source, query.set_returning)
         if node.copy_where is not None:
             source, values = self._filtered(values, node.copy_where)
         row_ids = self.row_ids

@@ -197,8 +197,10 @@ class SelectBody(Body):
         if node.windows:
             bind_window_clause(query, node.windows)
         self.targets = bind_targets(query, node.targets)
-        if query.set_returning and not node.group_by:
-            separate_sets(query, self.targets)
+        if query.set_returning:
+            values = separate_sets(query, [target.expression for target in self.targets])
+            for target, value in zip(self.targets, values, strict=True):
+                target.expression = value
         self._volatile_keys: list[tuple[int | None, logical.Expression]] = []
         self.where = bind_clause(query, node.where, "WHERE") if node.where else None
         self.having = bind_clause(query, node.having, "HAVING") if node.having else None

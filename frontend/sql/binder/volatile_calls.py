@@ -13,7 +13,7 @@ expressions are written alike, so a statement keeps those in its volatile keys a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
@@ -21,10 +21,8 @@ from frontend.sql.plan.equivalence import equivalent
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import is_volatile, map_children, references, rewrite
 
-if TYPE_CHECKING:
-    from frontend.sql.binder.targets import Target
-
 Node = TypeVar("Node")
+Value = TypeVar("Value", bound=logical.Expression | None)
 Computed = TypeVar("Computed", logical.AggregateCall, logical.WindowCall)
 
 
@@ -81,8 +79,8 @@ def with_identity(value: logical.Expression, identity: int) -> logical.Expressio
     return rewrite(value, marked)
 
 
-def separate_sets(query: Query, targets: Sequence[Target]) -> None:
-    """Give each output column that is a volatile set-returning call its own result.
+def separate_sets(query: Query, values: Sequence[Value]) -> list[Value | logical.Expression]:
+    """Return output columns in which each that is a volatile set-returning call has its own result.
 
     As in PostgreSQL, this applies to the most deeply nested calls, and only if no other expression uses such a call.
     """
@@ -91,20 +89,21 @@ def separate_sets(query: Query, targets: Sequence[Target]) -> None:
     for identifier, (call, _) in calls.items():  # Nested calls precede their enclosing call.
         depths[identifier] = 1 + max([depths.get(each, 0) for each in references(call)], default=0)
     deepest = {identifier for identifier, depth in depths.items() if depth == max(depths.values())}
-    users = [target for target in targets if references(target.expression) & deepest]
-    if not all(isinstance(target.expression, logical.ColumnRef) for target in users):
-        return
+    if any(references(value) & deepest for value in values if not isinstance(value, logical.ColumnRef)):
+        return list(values)
 
-    used: set[int] = set()
-    for target in users:
-        (identifier,) = references(target.expression)
-        call, column = calls[identifier]
-        if identifier in used and is_volatile(call):
-            copy = query.new_column(column.name, target.expression)
+    volatile = deepest & query.first_alike.keys()
+    separated: list[Value | logical.Expression] = []
+    for value in values:
+        if isinstance(value, logical.ColumnRef) and value.id in volatile and value in separated:
+            call, column = calls[value.id]
+            copy = query.new_column(column.name, value)
             query.set_returning.append((call, copy))
-            query.first_alike[copy.id] = identifier
-            target.expression = reference(copy, target.position)
-        used.add(identifier)
+            query.first_alike[copy.id] = value.id
+            separated.append(reference(copy, value.position))
+        else:
+            separated.append(value)
+    return separated
 
 
 def share_window_keys(query: Query, entries: Sequence[logical.Expression]) -> None:

@@ -157,8 +157,8 @@ def name_columns(query: Select, names: Sequence[str], resolve: Callable[[], Reso
         elif place is not None:
             edits.append((select, key, ast.Constant("integer", str(place + 1))))
 
-    for select, key, replacement in edits:
-        replace_node(list(ast.nodes(select)), key, replacement)
+    for select, old_key, new_key in edits:
+        replace_node(list(ast.nodes(select)), old_key, new_key)
     for leaf in _leaves(query):
         for target, name in zip(() if _has_star(leaf) else leaf.targets, names, strict=False):
             _name(target, name)

@@ -73,16 +73,12 @@ def _volatile_calls(plan: logical.Plan) -> Counter[tuple[object, ...]]:
 def _required_calls(plan: logical.Plan) -> Iterator[logical.Expression]:
     """Yield the volatile calls that are whole output columns, keys or aggregate arguments on the way to the result.
 
-    Other calls may disappear with a constant condition or a NULL argument.
+    Other calls may disappear with a constant condition.
     """
     if isinstance(plan, logical.Project | logical.ProjectSet | logical.Aggregate | logical.Window):
         for expression in walk.expressions_of(plan):
-            if isinstance(expression, logical.Call | logical.SetReturningCall) and expression.volatile == "v":
-                is_foldable = expression.strict and any(
-                    isinstance(item, logical.Constant) and item.value is None for item in walk.walk(expression)
-                )
-                if not is_foldable:
-                    yield expression
+            if walk.is_volatile_call(expression):
+                yield expression
     if not isinstance(plan, logical.Filter) and isinstance(source := getattr(plan, "input", None), logical.Plan):
         yield from _required_calls(source)
 

@@ -46,6 +46,11 @@ SELECT unnest(ARRAY[tick(1)]) x, unnest(ARRAY[tick(1)]) y;
 SELECT ticks(2) x FROM t ORDER BY ticks(2) DESC;
 SELECT ticks(2) x, ticks(2) y ORDER BY y DESC, x;
 SELECT * FROM ROWS FROM (ticks(2), ticks(2)) q (x, y);
+SELECT ticks(1) x, ticks(1) y FROM t GROUP BY a / 5;
+CREATE TABLE made (x bigint, y bigint);
+INSERT INTO made VALUES (ticks(2), ticks(2)) RETURNING *;
+INSERT INTO made SELECT ticks(2), ticks(2) RETURNING *;
+DROP TABLE made;
 -- Keys
 SELECT a = b AS same FROM (SELECT gen_random_uuid() a, gen_random_uuid() b FROM generate_series(1, 2) ORDER BY a, b) q;
 SELECT tick(-1) x, tick(-1) y FROM t ORDER BY x, y;
