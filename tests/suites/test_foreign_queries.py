@@ -27,7 +27,7 @@ from tests.server import Server
 from tests.suites.suites import Suite, Unobtainable, download
 from tests.tiers import seeds
 
-pytestmark = pytest.mark.release
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
 SQLLOGICTEST = Suite(
     "https://github.com/gregrahn/sqllogictest",
