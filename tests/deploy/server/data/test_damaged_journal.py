@@ -13,15 +13,20 @@ import time
 from collections.abc import Callable, Iterator
 from itertools import combinations_with_replacement, product
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import psycopg
 import pytest
 from click.testing import CliRunner
 
+from deploy.server.backup.prune import read_backup, spans
+from deploy.server.data.retention import CHECK_SECONDS
 from deploy.server.data.view_consumer import mark_damaged
 from deploy.tools.cli.main import main
+from storage.maintenance import COLLECT_SECONDS
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
+from tests.deploy.server.backup.test_backup import opened, restored, run_boreal
 from tests.deploy.server.data.damage import (
     ROWS,
     boreal,
@@ -118,6 +123,26 @@ def test_the_archive_repairs_an_event_file(written: Path, tmp_path: Path, kind: 
         assert boreal("data", "scrub", "journal", "--data", node.data)["problems"] == []
         assert history_count(node) == ROWS
     assert node.verify()["ok"]
+
+
+@pytest.mark.parametrize("has_archive", [pytest.param(False, marks=slow), pytest.param(True, marks=release)])
+@pytest.mark.parametrize("kind", [pytest.param(each, marks=() if each == "flip" else release) for each in DAMAGES])
+def test_lost_history_stops_no_backup(written: Path, tmp_path: Path, kind: str, has_archive: bool) -> None:
+    """The backup is begun after the loss. It has the events before the damage, and continues from a base snapshot."""
+    backup = tmp_path / "backup"
+    settings = SMALL_SEGMENTS | ({"archive": str(backup)} if has_archive else {})
+    node = copy_of(written, "compacted", tmp_path, **settings)
+    DAMAGES[kind](sorted(node.data.glob("journal/events/*.log"))[1])
+    with node:
+        if has_archive:
+            until(lambda: (status := boreal_status(node)).get("archive_position") == status["position"])
+        else:
+            assert boreal("data", "scrub", "journal", "--data", node.data, status=1)["problems"]
+            assert run_boreal("backup", backup, "--data", node.data).returncode == 0
+    assert [span.first == 1 for span in spans(read_backup(opened(backup)))] == [True, False]
+    restored(backup, tmp_path / "restored" / "data")
+    with Server(tmp_path / "restored") as other:
+        assert rows_of(other) == expected()
 
 
 def test_lost_history_fails_only_its_reader(written: Path, tmp_path: Path) -> None:
@@ -218,3 +243,35 @@ def test_a_sleeping_cluster_wakes_with_two_damaged_raft_logs(tmp_path: Path) -> 
         assert fleet.run(1, second, "SELECT count(*) FROM t") == [(10,)]
         assert fleet.run(0, first, "INSERT INTO t VALUES (10, '') RETURNING id") == [(10,)]
         assert (fleet.nodes_of(first), fleet.status().problems) == (nodes, [])
+
+
+@release
+def test_background_work_and_streams_outlast_the_loss_of_the_oldest_events(tmp_path: Path) -> None:
+    node = Server(
+        tmp_path, retention_hours="1", journal_retention_hours="1", conflict_window_seconds="1", **SMALL_SEGMENTS
+    )
+    with node:
+        with node.connect() as connection:
+            connection.execute("SELECT pg_create_logical_replication_slot('lagging', 'pgoutput')")
+        load(node, 0, ROWS)
+        until(lambda: not any(node.data.glob("journal/raft/raft-000000000[1-4].log")))
+    min(node.data.glob("journal/events/*.log")).unlink()
+
+    with node, node.connect() as connection:
+        assert boreal_status(node)["journal_begins"] == 1
+        assert connection.execute("SELECT slot_name FROM pg_replication_slots").fetchall() == [("lagging",)]
+        try:
+            with urlopen(f"http://127.0.0.1:{node.http_port}/v1/stream?from=beginning") as response:
+                answer = response.read()
+        except HTTPError as error:
+            answer = error.read()
+        assert b'"XX001"' in answer
+        recent = boreal_status(node)["position"]
+        urlopen(f"http://127.0.0.1:{node.http_port}/v1/stream?from={recent}").close()
+
+        # Retention and the collection of row versions look at the oldest event and at the slot every few seconds.
+        time.sleep(max(CHECK_SECONDS, COLLECT_SECONDS) + 1)
+        boreal("data", "history", "erase", "--before", "now", "--yes", "--expire-slots", "--data", node.data)
+        assert history_count(node) == 0
+        assert rows_of(node) == expected()
+        assert boreal("data", "scrub", "journal", "--data", node.data)["problems"] == []
