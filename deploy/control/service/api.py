@@ -3,7 +3,8 @@
     request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
 
 Every request but those for `console.py`, `metrics.py` and `/ready` takes this path, including one for an unknown URL,
-so an unauthenticated caller learns nothing and every refusal is audited.
+so an unauthenticated caller learns nothing and every refusal is audited. Only signed parts of a request decide what is
+done: its method, path and body, and the `SignedRequest`. The service in the signature determines the protocol.
 """
 
 from __future__ import annotations
@@ -16,7 +17,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapp
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
-from urllib.parse import parse_qsl
 
 import msgspec
 from aiohttp import web
@@ -42,7 +42,7 @@ from frontend.http.app import request_logger
 from frontend.http.connections import CONNECTIONS, HttpConnections
 from frontend.http.lazy_listener import BACKLOG
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
-from frontend.wire.auth.sigv4 import InvalidSignature, verify_request
+from frontend.wire.auth.sigv4 import InvalidSignature, SignedRequest, verify_request
 from frontend.wire.tls import ServerTls
 
 logger = logging.getLogger(__name__)
@@ -200,25 +200,32 @@ class _Handler:
             raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
         except (OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError):  # the last: the client has left
             raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
-        if service.protocol != "rest":
-            name = request.headers.get("X-Amz-Target", "").rpartition(".")[2] or action_of(body) or name
-        if (operation := service.operations.get(name)) is not None:
-            entry.event_name, entry.read_only = name, operation.method == "GET"
-        if name not in service.unsigned:
-            signed = request.method, request.raw_path, request.headers, body
-            entry.identify(key := verify_request(*signed, self._keys, entry.aws_region, service.name))
+
+        # The audit log names the operation that a refused request claims, too.
+        claimed = _operation_name(service, name, request.headers, body)
+        if claimed in service.operations:
+            entry.event_name, entry.read_only = claimed, service.operations[claimed].method == "GET"
+
+        signed: SignedRequest | None = None
+        if claimed not in service.unsigned:
+            sent = request.method, request.raw_path, request.headers, body
+            signed = verify_request(*sent, self._keys, entry.aws_region, service.name)
+            entry.identify(key := signed.key)
         elif len(body) > UNSIGNED_BODY_BYTES_MAX:
             raise invalid(f"the body is larger than {UNSIGNED_BODY_BYTES_MAX} bytes", "cannotParse")
+
+        name = _operation_name(service, name, signed.headers if signed else {}, body)
+        operation = service.operations.get(name)
         if operation is None:
             name = f"{request.method} {request.path}" if name == _UNKNOWN else name
             raise invalid(f"{name} is not an operation of this API", "unknownOperation")
         if service.protocol == "query":
             decoded = decode_form(operation.request, body)
-        else:  # the signature takes a plus sign literally, unlike a form
-            query = parse_qsl(request.raw_path.partition("?")[2].replace("+", "%2B"), keep_blank_values=True)
-            decoded = decode_request(operation, request.match_info if service.protocol == "rest" else {}, query, body)
+        else:
+            path = request.match_info if service.protocol == "rest" else {}
+            decoded = decode_request(operation, path, signed.query if signed else [], body)
         entry.request_parameters = without_secrets(decoded)
-        if name in service.unsigned:
+        if signed is None:
             entry.identify(key := await service.unsigned[name](decoded))
         with self._accounts.calling(key.account, CALLS_MAX):
             # Otherwise a slow call would count as an idle connection, which other callers could evict.
@@ -228,6 +235,15 @@ class _Handler:
             return await service.call(
                 decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships, owners=owners)
             )
+
+
+def _operation_name(service: AwsService, routed: str, headers: Mapping[str, str], body: bytes) -> str:
+    """Return the operation of a request. Each protocol has one place for it; that of `rest` is the route."""
+    if service.protocol == "query":
+        return action_of(body) or routed
+    if service.protocol == "json":
+        return headers.get("x-amz-target", "").rpartition(".")[2] or routed
+    return routed
 
 
 def _encode(service: AwsService, entry: Entry, response: Response) -> tuple[bytes, str]:

@@ -67,6 +67,19 @@ class SignedToken(NamedTuple):
     issued_at: float
 
 
+class SignedRequest(NamedTuple):
+    """What the signature of an API request covers, in the form in which it covers it.
+
+    Attributes:
+        query: The decoded parameters, sorted, because their order on the wire is not signed.
+        headers: The signed ones, by name in lower case. Commas join the values of a repeated header.
+    """
+
+    key: AccessKey
+    query: list[tuple[str, str]]
+    headers: Mapping[str, str]
+
+
 class _Request(NamedTuple):
     """The parts of a request that a signature covers. `path` is percent-encoded as sent, and `query` is decoded."""
 
@@ -77,7 +90,7 @@ class _Request(NamedTuple):
     body: bytes = b""
 
     def signature(self, secret: str, date: str, region: str, service: str = "dsql") -> str:
-        headers = "".join(f"{name}:{' '.join(value.split())}\n" for name, value in self.headers.items())
+        headers = "".join(f"{name}:{_trim(value)}\n" for name, value in self.headers.items())
         lines = (self.method, quote(self.path), _encode(self.query), headers, ";".join(self.headers), _hash(self.body))
         scope = _scope(date, region, service)
         key = f"AWS4{secret}".encode()
@@ -161,17 +174,23 @@ def verify_request(
     keys: AccessKeys,
     region: str,
     service: str = "dsql",
-) -> AccessKey:
-    """Verify the signature of an API request and return the key that signed it.
+) -> SignedRequest:
+    """Verify the signature of an API request. Callers may act only on the result, the method, the path and the body.
 
     Args:
         raw_path: The path and query, percent-encoded as they were sent.
+        headers: Its `items` must yield every value of a repeated header.
 
     Raises:
-        InvalidSignature: The request is not signed by an active key for `region`, or is not recent.
+        InvalidSignature: The request is not signed by an active key for `region`, is not recent, or has an `x-amz-`
+            header that is not signed.
         AccessKeyError: The keys cannot be read.
     """
-    present = {name.lower(): value for name, value in headers.items()}
+    values: dict[str, list[str]] = {}
+    for name, value in headers.items():
+        values.setdefault(name.lower(), []).append(_trim(value))
+    present = {name: ",".join(each) for name, each in values.items()}
+
     path, _, query = raw_path.partition("?")
     try:
         algorithm, _, fields = present["authorization"].partition(" ")
@@ -179,14 +198,17 @@ def verify_request(
         signed = {name: present[name] for name in given["SignedHeaders"].split(";")}
         if algorithm != ALGORITHM or "host" not in signed:
             raise NotSigned
-        request = _Request(method, path, _decode(query), signed, body)
+        if unsigned := [name for name in present if name.startswith("x-amz-") and name not in signed]:
+            raise InvalidSignature(f"There were headers present in the request which were not signed: {unsigned[0]}")
+        parameters = sorted(_decode(query))
+        request = _Request(method, path, parameters, signed, body)
         key, issued_at = _verify(
             request, given["Credential"], present["x-amz-date"], given["Signature"], keys, region, service
         )
     except (KeyError, ValueError):
         raise NotSigned from None
     _require_current(issued_at, CLOCK_SECONDS_MAX)
-    return key
+    return SignedRequest(key, parameters, signed)
 
 
 def _verify(
@@ -224,6 +246,10 @@ def _decode(query: str) -> list[tuple[str, str]]:
     if len(fields) > PARAMETERS_MAX:
         raise ValueError(f"a query may have at most {PARAMETERS_MAX} parameters")
     return [(unquote(name), unquote(value)) for name, _, value in (each.partition("=") for each in fields if each)]
+
+
+def _trim(header_value: str) -> str:
+    return " ".join(header_value.split())
 
 
 def _encode(query: Pairs) -> str:

@@ -48,9 +48,9 @@ def test_a_request_is_accepted_only_as_it_was_signed(keys: AccessKeys, monkeypat
     headers = {**request.headers, "Host": "localhost:9"}
     right: dict[str, Any] = {"method": "POST", "raw_path": PATH, "headers": headers, "body": b"{}"}
     right |= {"keys": keys, "region": "us-east-1"}
-    assert verify_request(**right).id == ID
+    assert verify_request(**right).key.id == ID
     ours = sign_request(ID, SECRET, "us-east-1", "POST", f"http://localhost:9{PATH}", b"{}")
-    assert verify_request(**{**right, "headers": ours}).id == ID
+    assert verify_request(**{**right, "headers": ours}).key.id == ID
     changes: list[dict[str, Any]] = [
         {"method": "DELETE"},
         {"raw_path": PATH + "&tagKeys=c"},
