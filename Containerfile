@@ -17,12 +17,11 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 
 FROM base AS build
-RUN apt-get update && apt-get install -y --no-install-recommends python3-venv git
+RUN apt-get update && apt-get install -y --no-install-recommends python3-venv git make
 COPY . /source
 # Only the references of .git are copied. With these directories, git can name the commit for `boreal --version`.
 RUN mkdir -p /source/.git/objects /source/.git/refs
-ENV PIP_CONSTRAINT=/source/deploy/constraints.txt PIP_BUILD_CONSTRAINT=/source/deploy/constraints.txt
-RUN python3 -m venv /opt/boreal && /opt/boreal/bin/pip install --no-cache-dir '/source[analytics,backup,vectors]'
+RUN PIP_NO_CACHE_DIR=1 make -C /source install VENV=/opt/boreal EXTRAS=analytics,backup,vectors
 
 FROM base
 COPY --from=build /opt/boreal /opt/boreal

@@ -15,35 +15,58 @@ BIN := $(VENV)/bin
 # would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: lock run check test pytest test-rest release-check fuzz lint docs hosts benchmarks clean
+.PHONY: install lock audit run check test pytest test-rest release-check fuzz lint docs hosts benchmarks clean
 
 # An environment is replaced if its interpreter is gone or unsupported.
 CREATE_VENV = $(if $(call first_usable,$(BIN)/python),,\
-	$(or $(call first_usable,$(PYTHON)),$(error $(NO_PYTHON))) -m venv --clear $(VENV))
+	$(or $(call first_usable,$(PYTHON)),$(error $(NO_PYTHON))) -m venv $(if $(wildcard $(VENV)/pyvenv.cfg),--clear) $(VENV))
 
-# Older versions of pip apply the first variable to build backends too. Newer ones need the second.
+# Every download is checked against the hashes in the lock file, including the tools that build a dependency. The pip
+# that comes with Python cannot take hashes from constraints, so it first installs the locked pip. A checkout has no
+# hash, so Boreal is installed without its dependencies, which the next step adds to the installed `boreal-db`.
 LOCK := deploy/constraints.txt
-PIP_INSTALL := PIP_CONSTRAINT=$(LOCK) PIP_BUILD_CONSTRAINT=$(LOCK) $(BIN)/pip install -q
+PIP_INSTALL := $(BIN)/pip install -q -c $(LOCK) --build-constraint $(LOCK)
+INSTALL_BOREAL := $(PIP_INSTALL) --no-require-hashes --no-deps
 
-$(VENV)/.run-ready: pyproject.toml $(LOCK)
+$(VENV)/.pip-ready: pyproject.toml $(LOCK)
 	$(CREATE_VENV)
-	$(PIP_INSTALL) -e .
+	sed -n '/^pip==/,/[^\\]$$/p' $(LOCK) > $(VENV)/pip.txt
+	$(BIN)/python -m pip install -q --require-hashes -r $(VENV)/pip.txt
 	touch $@
+
+$(VENV)/.run-ready: $(VENV)/.pip-ready
+	$(INSTALL_BOREAL) -e .
+	$(PIP_INSTALL) --require-hashes boreal-db
+	touch $@
+
+# `make install VENV=DIRECTORY EXTRAS=backup,mcp` creates an environment that does not need the checkout.
+EXTRAS := all
+install: $(VENV)/.pip-ready
+	$(INSTALL_BOREAL) .
+	$(PIP_INSTALL) --require-hashes 'boreal-db[$(EXTRAS)]'
 
 # uv is faster than pip, but does not read pip's configuration. To use an index other than PyPI, set
 # UV_DEFAULT_INDEX, or run `make test UV=false`, which leaves the installation to pip.
-UV := $(PIP_INSTALL) uv && $(BIN)/uv
-$(VENV)/.test-ready $(VENV)/.release-ready $(VENV)/.load-ready: $(VENV)/.%-ready: pyproject.toml $(LOCK)
-	$(CREATE_VENV)
-	$(UV) pip install -q --python $(VENV) -c $(LOCK) -b $(LOCK) -e '.[$*]' || $(PIP_INSTALL) --no-compile -e '.[$*]'
+UV := $(PIP_INSTALL) --require-hashes uv && $(BIN)/uv
+$(VENV)/.test-ready $(VENV)/.release-ready $(VENV)/.load-ready: $(VENV)/.%-ready: $(VENV)/.pip-ready
+	$(INSTALL_BOREAL) -e .
+	$(UV) pip install -q --python $(VENV) --require-hashes -c $(LOCK) -b $(LOCK) -r pyproject.toml --extra $* \
+		|| $(PIP_INSTALL) --require-hashes --no-compile 'boreal-db[$*]'
 	touch $@
 
 # Locks the newest versions that pyproject.toml allows. `make lock UPGRADE=` changes only those that it must.
 UPGRADE := --upgrade
-lock:
-	$(CREATE_VENV)
-	$(UV) pip compile -q pyproject.toml --all-extras --group build --universal --python-version $(lastword $(PYTHONS)) \
-		--no-annotate --custom-compile-command 'make lock' $(UPGRADE) -o $(LOCK)
+RESOLVE := pip compile -q pyproject.toml --universal --python-version $(lastword $(PYTHONS)) --no-annotate
+lock: $(VENV)/.pip-ready
+	$(UV) $(RESOLVE) --all-extras --group build --group audit --generate-hashes --custom-compile-command 'make lock' \
+		$(UPGRADE) -o $(LOCK)
+
+# Looks up the advisories for the locked versions, and for the oldest ones that pyproject.toml allows a user.
+audit: $(VENV)/.pip-ready
+	$(PIP_INSTALL) --require-hashes --group audit
+	$(UV) $(RESOLVE) --extra all --resolution lowest-direct > $(VENV)/oldest.txt
+	$(BIN)/pip-audit --strict --disable-pip -r $(LOCK)
+	$(BIN)/pip-audit --strict --disable-pip --no-deps -r $(VENV)/oldest.txt
 
 # Settings come from the environment, as in `BOREAL_PG_PORT=5434 make run`.
 run: $(VENV)/.run-ready

@@ -37,6 +37,20 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: make ${{ matrix.target }}
 
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]  # some dependencies are only for one of them
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make audit
+
   macos:
     runs-on: macos-15
     timeout-minutes: 15

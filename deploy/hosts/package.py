@@ -14,7 +14,7 @@ active release. A rollback only changes that symlink.
 
 Boreal itself is copied from the running installation, whether that is a checkout or an installed wheel. A release has
 its own site-packages, so the server's packages are at the top level there and need no launcher. The dependencies have
-the versions in deploy/constraints.txt, whichever are installed locally.
+the versions in deploy/constraints.txt, whichever are installed locally. Every download must have a hash from that file.
 
 The name includes a digest of the sources and of all dependency versions, so identical contents get the same name.
 """
@@ -23,9 +23,9 @@ from __future__ import annotations
 
 import hashlib
 import importlib.metadata
-import importlib.util
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -117,7 +117,7 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
         further: Names of other Python packages to include, such as the client of a KMS.
 
     Raises:
-        PackageError: Boreal or a further package that is not locked is not installed, or pip failed.
+        PackageError: Boreal is not installed, a further package is not locked, a hash differs, or pip failed.
     """
     requirements, sources = _requirements(further), _sources()
     name = f"{VERSION}-{_digest(sources, requirements)}"
@@ -166,16 +166,23 @@ def _libraries(directory: Path, requirements: list[str]) -> Path:
 
 
 def _install(directory: Path, requirements: list[str]) -> None:
-    """Install `requirements` and their dependencies into `directory` with pip, in the locked versions."""
+    """Install `requirements` and their dependencies into `directory` with pip, in the locked versions and hashes."""
+    install = ("pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile", "--require-hashes")
     with tempfile.TemporaryDirectory() as temporary:
-        python = sys.executable
-        if importlib.util.find_spec("pip") is None:  # uv creates environments without pip
-            _run(python, "venv", temporary)
-            python = f"{temporary}/bin/python"
-        options = ("--quiet", "--disable-pip-version-check", "--no-compile")
-        lock = (SOURCE / LOCK).absolute().as_uri()  # pip splits these variables at spaces
-        locked = {"PIP_CONSTRAINT": lock, "PIP_BUILD_CONSTRAINT": lock}
-        _run(python, "pip", "install", *options, "--target", str(directory), *requirements, **locked)
+        # The operator's pip may be missing, or too old to take hashes from constraints.
+        python, pip_file = f"{temporary}/bin/python", Path(temporary, "pip.txt")
+        _run(sys.executable, "venv", temporary)
+        pip_file.write_text(locked_requirements()["pip"])
+        _run(python, *install, "--requirement", str(pip_file))
+
+        locked = ("--constraint", str(SOURCE / LOCK), "--build-constraint", str(SOURCE / LOCK))
+        _run(python, *install, *locked, "--target", str(directory), *requirements)
+
+
+def locked_requirements() -> dict[str, str]:
+    """Return the entries of the lock file by package name, each as one line with its version, marker and hashes."""
+    lines = re.sub(r"\\\n\s*", "", (SOURCE / LOCK).read_text("utf-8")).splitlines()
+    return {line.partition("==")[0]: line for line in lines if not line.startswith("#")}
 
 
 def _compile(directory: Path) -> None:
@@ -216,10 +223,7 @@ def prune_script(*kept: str) -> str:
 
 
 def _requirements(further: Collection[str] = ()) -> list[str]:
-    """List the direct dependencies of Boreal and of its extras `analytics`, `backup` and `traces`, and `further`.
-
-    A further package that the lock file lacks is pinned to the locally installed version.
-    """
+    """List the direct dependencies of Boreal and of its extras `analytics`, `backup` and `traces`, and `further`."""
     if not any(importlib.metadata.distributions(name=DISTRIBUTION)):
         raise PackageError(
             f"{DISTRIBUTION} is not installed in this Python environment; install it with pip, or use --package with a "
@@ -230,12 +234,10 @@ def _requirements(further: Collection[str] = ()) -> list[str]:
         marker, requirement.marker = requirement.marker, None
         if marker is None or any(marker.evaluate({"extra": extra}) for extra in ("analytics", "backup", "traces")):
             found.add(str(requirement))
-    locked = {line.partition("==")[0] for line in (SOURCE / LOCK).read_text("utf-8").splitlines()}
     for name in map(canonicalize_name, further):
-        try:
-            found.add(name if name in locked else f"{name}=={importlib.metadata.version(name)}")
-        except importlib.metadata.PackageNotFoundError as error:
-            raise PackageError(f"the hosts need {name}, which is not installed here: pip install {name}") from error
+        if name not in locked_requirements():
+            raise PackageError(f"{name} cannot be verified, because {LOCK} has no hashes for it; choose boto3 or hvac")
+        found.add(name)
     return sorted(found)
 
 
@@ -260,10 +262,10 @@ def _sources() -> dict[Path, bytes]:
     }
 
 
-def _run(python: str, module: str, *arguments: str, **variables: str) -> None:
+def _run(python: str, module: str, *arguments: str) -> None:
     """Run a module, without importing from the working directory. Raise PackageError with its output if it fails."""
     command = [python, "-P", "-m", module, *arguments]
-    done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         raise PackageError(f"python -m {module} failed: {(done.stderr or done.stdout).strip()}")
 

@@ -1,9 +1,10 @@
-"""Tests that the lock file satisfies pyproject.toml, and that the supported Python versions agree everywhere.
+"""Tests that the lock file has hashes and satisfies pyproject.toml, and that the Python versions agree everywhere.
 
 Method: evaluate the markers of both files for each version and system, without a network. After a change to the
 dependencies, run `make lock UPGRADE=`.
 """
 
+import re
 import tomllib
 from itertools import chain
 
@@ -12,7 +13,7 @@ from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
-from deploy.hosts.package import DISTRIBUTION, LOCK, SOURCE
+from deploy.hosts.package import DISTRIBUTION, LOCK, SOURCE, locked_requirements
 
 PYPROJECT = tomllib.loads((SOURCE / "pyproject.toml").read_text("utf-8"))
 PROJECT = PYPROJECT["project"]
@@ -29,19 +30,35 @@ def applicable(lines: list[str], python: str, system: str) -> list[Requirement]:
 @pytest.mark.parametrize("python", PYTHONS)
 def test_every_requirement_has_one_locked_version(python: str, system: str) -> None:
     locked = {}
-    for each in applicable((SOURCE / LOCK).read_text("utf-8").splitlines(), python, system):
+    pins = re.findall(r"(?m)^(\w.*) \\$", (SOURCE / LOCK).read_text("utf-8"))
+    for each in applicable(pins, python, system):
         (pin,) = each.specifier
         assert pin.operator == "=="
         assert each.name not in locked
         locked[each.name] = pin.version
     declared = chain(
         PYPROJECT["build-system"]["requires"],
-        PYPROJECT["dependency-groups"]["build"],
+        *PYPROJECT["dependency-groups"].values(),
         PROJECT["dependencies"],
         *PROJECT["optional-dependencies"].values(),
     )
     for each in applicable(list(declared), python, system):
         assert each.specifier.contains(locked[canonicalize_name(each.name)], prereleases=True), each
+
+
+def test_every_locked_version_has_hashes_and_no_index() -> None:
+    for line in locked_requirements().values():
+        assert re.fullmatch(r"[\w-]+==[^/]+?( --hash=sha256:[0-9a-f]{64})+", line), line
+
+
+@pytest.mark.parametrize(
+    "affected", ["aiohttp 3.14.2", "click 8.3.2", "cryptography 49.0.0", "pg8000 1.31.4", "pyjwt 2.12.1"]
+)
+def test_no_bound_admits_a_version_with_a_known_advisory(affected: str) -> None:
+    """`make audit` finds later advisories, but needs a network."""
+    name, version = affected.split()
+    (bound,) = [each for each in map(Requirement, PROJECT["dependencies"]) if each.name == name]
+    assert not bound.specifier.contains(version)
 
 
 def test_python_versions_agree() -> None:

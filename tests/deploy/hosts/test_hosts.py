@@ -84,3 +84,18 @@ def test_hint_for_ssh_needs_no_ssh(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 def test_the_package_has_the_extras_and_a_client() -> None:
     names = {Requirement(each).name for each in package._requirements(["boto3"])}
     assert {"duckdb", "obstore", "pyrage", "boto3"} <= names
+    with pytest.raises(package.PackageError, match="has no hashes"):
+        package._requirements(["boreal-db"])
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("changed", ["sdnotify", "setuptools"])
+def test_the_package_refuses_another_hash(changed: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """This needs a package index. sdnotify has no wheel, and setuptools builds it."""
+    entries = package.locked_requirements()
+    entries[changed] = f"{entries[changed].partition(' ')[0]} --hash=sha256:{'0' * 64}"
+    (lock := tmp_path / "the lock.txt").write_text("\n".join(entries.values()))
+    monkeypatch.setattr(package, "LOCK", lock)
+    monkeypatch.setenv("PIP_NO_CACHE_DIR", "1")
+    with pytest.raises(package.PackageError, match="DO NOT MATCH THE HASHES"):
+        package._install(tmp_path / "libraries", ["sdnotify>=0.3"])
