@@ -83,7 +83,7 @@ def publish(variables: Mapping[str, str], directory: Path, *, shows_secret: bool
 
 
 def admin_key(keys: AccessKeys, cluster_arn: str) -> AccessKey | None:
-    """Return the oldest active key whose own actions let it log in as admin, or None.
+    """Return the first of `AccessKeys.defaults` whose own actions let it log in as admin, or None.
 
     If no key has ever been created, create one for the user `admin` of the cluster's account.
 
@@ -92,7 +92,7 @@ def admin_key(keys: AccessKeys, cluster_arn: str) -> AccessKey | None:
     """
     if not keys.all():
         keys.create("admin", account=account_of(cluster_arn))
-    active = (key for key in keys.all() if key.can_sign)
+    active = keys.defaults()
     return next((key for key in active if is_allowed(key, "dsql:DbConnectAdmin", cluster_arn, None, None)), None)
 
 

@@ -1,8 +1,4 @@
-"""Admits hosts to the fleet with one-time tokens, and removes them.
-
-A token is ADDRESS:PORT/FINGERPRINT/SECRET. The joining host checks the fingerprint of the certificate at that address
-before it sends the secret. Only the memory of the issuing host has the secret, so no disk or backup reveals a token.
-"""
+"""Admits hosts to the fleet with the tokens of `join_tokens`, and removes them."""
 
 from __future__ import annotations
 
@@ -10,35 +6,40 @@ import asyncio
 import contextlib
 import logging
 import re
-import secrets
 import ssl
-import time
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
-from deploy.control.fleet.commands import REMOVE, TOKEN
+from deploy.control.fleet import origins
+from deploy.control.fleet.commands import CONFIRM, REMOVE
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.host_keys import JOIN, HostKey, fingerprint, name_in, peer_certificate
 from deploy.control.fleet.identity import own_host
+from deploy.control.fleet.join_tokens import Grant, JoinTokens, token_id
 from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.origins import ORIGINS, Origin
 from deploy.control.fleet.state import ADMISSIONS, Admission, Changes, State
 from deploy.control.fleet.tasks import EXPECTED
 from deploy.control.fleet.trust import JOIN_HINT, Admissions, Trust
 from deploy.control.service.audit import record_action
-from deploy.control.service.fleet_keys import key_id
+from deploy.control.service.fleet_keys import FleetKeys, key_id
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
+from frontend.wire.auth.access_keys import AccessKeys
 from journal.durable_files import replace_file
 from journal.frames import PeerReader, read_frame, write_frame
+from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
 
-TOKEN_SECONDS = 3600.0
-TOKENS_MAX = 1000
 JOIN_SECONDS_MAX = 90.0
 _REQUEST_BYTES_MAX = 4096
+_TOKEN_ENDED = (
+    "the token has been used, has been revoked or has expired; a token also ends with a rotation of the fleet's key, "
+    "and when its host restarts or is removed"
+)
 
 
 class JoinError(ConfigError):
@@ -84,10 +85,21 @@ async def join(settings: ServiceSettings, token: str) -> None:
         raise JoinError(f"the host at {address}:{port} has not answered: {error!r}") from error
     if reply.refusal:
         raise JoinError(reply.refusal)
+    if fleet and settings.read_fleet_key().current != FleetKeys.parse(reply.keys).current:
+        _revoke_unpublished_keys(settings)
     key.certificate = reply.admissions.by_name[own.name].certificate
     reply.admissions.write(settings.directory)
     key.write(settings.directory)
     replace_file(settings.fleet_key_file, reply.keys.encode())
+
+
+def _revoke_unpublished_keys(settings: ServiceSettings) -> None:
+    """Revoke the access keys that only this host has. The rotation that it has missed could not end them."""
+    keys = AccessKeys(settings.access_keys_file)
+    with contextlib.closing(State(settings.directory, settings.read_fleet_key())) as state:
+        unpublished = [key for key in keys.all() if key.id not in state.keys and key.revoked_at is None]
+    now = int(trusted_time())
+    keys.merge([replace(key, secret="", revoked_at=now) for key in unpublished])
 
 
 def absent(state: State) -> list[str]:
@@ -113,8 +125,8 @@ class HostAdmission:
         self._state = control.state
         self._links = links
         self._trust = trust
-        self._deadlines: dict[str, float] = {}  # by the hash of a token's secret
-        links.serve(TOKEN, self._issue)
+        self.tokens = JoinTokens(directory, control.state, links, trust)
+        links.serve(CONFIRM, self._confirm)
         links.serve(REMOVE, self._remove)
 
     async def commit(self, changes: Changes) -> None:
@@ -124,7 +136,10 @@ class HostAdmission:
         for name in [name for (table, name), new in changes.items() if table == "host" and new is None]:
             ending = removal(self._state, name) if hosts[name].is_draining or name in self._trust.upgrading else {}
             actions[name] = "RemoveHost" if ending else "ForgetHost"
-            changes = changes | ending
+            changes = changes | ending | (origins.release(self._state, name) if ending else {})
+        keys = [new for (table, _), new in changes.items() if table == "key"]
+        roles = [key.id for key in keys if key.trust and key.revoked_at is None]
+        changes = changes | {(ORIGINS.name, name): Origin.of(self._trust.key.certificate) for name in roles}
         await self._control.commit(changes)
         for name, action in actions.items():
             await asyncio.to_thread(record_action, self._directory, action, {"host": name}, actor=f"host/{own}")
@@ -136,20 +151,21 @@ class HostAdmission:
         return {(ADMISSIONS.name, name): own} if name in self._trust.upgrading else {}
 
     def warnings(self) -> list[str]:
-        """Return a sentence for each host that has access without being in use."""
+        """Return a sentence for each host that has access without being in use, and for each doubted origin."""
         found = dict.fromkeys(absent(self._state), "is not in use, but can still connect")
         found |= dict.fromkeys(self._trust.upgrading, "has no key of its own yet, so fleet.key still admits hosts")
-        return [f"host {name} {what}; start it, or run `boreal fleet remove {name}`" for name, what in found.items()]
+        unused = [f"host {name} {what}; start it, or run `boreal fleet remove {name}`" for name, what in found.items()]
+        return [*unused, *origins.doubted(self._state).values()]
 
     async def serve_join(self, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
         """Serve an unauthenticated connection of `join`."""
         try:
             request = msgspec.msgpack.decode(await read_frame(reader, _REQUEST_BYTES_MAX), type=_Request)
-            reply = _Reply("the token has been used or has expired, or the host that has issued it has restarted")
-            if self._deadlines.pop(fingerprint(request.secret), 0.0) > time.monotonic():
+            reply = _Reply(_TOKEN_ENDED)
+            if (grant := self.tokens.take(request.secret)) is not None:
                 reader.introduced()
                 try:
-                    reply = await self._admit(request)
+                    reply = await self._admit(request, grant)
                 except EXPECTED as error:
                     reply = _Reply(str(error) or repr(error))
             write_frame(writer, msgspec.msgpack.encode(reply))
@@ -158,31 +174,43 @@ class HostAdmission:
         finally:
             writer.close()
 
-    async def _issue(self, _: bool) -> str:
-        secret, (address, port) = secrets.token_hex(16), self._links.present[self._links.name].address
-        self._deadlines[digest := fingerprint(secret.encode())] = time.monotonic() + TOKEN_SECONDS
-        if len(self._deadlines) > TOKENS_MAX:
-            del self._deadlines[next(iter(self._deadlines))]
-        await asyncio.to_thread(record_action, self._directory, "CreateJoinToken", {"token": digest[:8]})
-        return f"{address}:{port}/{fingerprint(self._trust.key.certificate)}/{secret}"
-
-    async def _admit(self, request: _Request) -> _Reply:
+    async def _admit(self, request: _Request, grant: Grant) -> _Reply:
         state, name = self._state, name_in(request.certificate)
         if request.fleet not in ("", key_id(state.fleet_keys.all[0])):
             return _Reply("this directory has the fleet.key of another fleet; use an empty one")
         if name in self._links.present:
             return _Reply(f"this directory is a copy of that of host {name}, which is running; use an empty one")
         admission = Admission(self._trust.key.admit(request.certificate), request.address)
-        await self._control.change(lambda: {(ADMISSIONS.name, name): admission} | self._draining(name, False))
-        details = {"host": name, "address": request.address, "token": fingerprint(request.secret)[:8]}
+
+        async def work() -> FleetKeys:
+            # This host may learn of a rotation or a removal only from the transaction's refresh.
+            if not self.tokens.is_valid(grant):
+                raise Unavailable(_TOKEN_ENDED)
+            keys = state.fleet_keys  # after the commit, they may include that of a rotation which is about to start
+            changes: Changes = {(ADMISSIONS.name, name): admission, (ORIGINS.name, name): Origin.of(grant.requester)}
+            await self._control.commit(changes | self._draining(name, False))
+            return keys
+
+        keys = await self._control.transact(work)
+        details = {"host": name, "address": request.address, "token": token_id(request.secret)}
         await asyncio.to_thread(record_action, self._directory, "JoinHost", details)
         if state.read(ADMISSIONS).get(name) != admission:
             return _Reply("the host was removed, or the fleet's key was rotated, while it was joining")
-        return _Reply("", state.fleet_keys.text(), Admissions(state.version, dict(state.read(ADMISSIONS))))
+        return _Reply("", keys.text(), Admissions(state.version, dict(state.read(ADMISSIONS))))
 
     def _draining(self, name: str, is_draining: bool) -> Changes:
         host = self._state.hosts.get(name)
         return {} if host is None else {("host", name): replace(host, is_draining=is_draining)}
+
+    async def _confirm(self, names: list[str]) -> bool:
+        async def work() -> None:
+            for name in set(names).difference(origins.doubted(self._state)):
+                raise Unavailable(f"{name} is not a host or role that needs a confirmation")
+            await self._control.commit({(ORIGINS.name, name): None for name in names})
+
+        await self._control.transact(work)
+        await asyncio.to_thread(record_action, self._directory, "ConfirmOrigins", {"names": " ".join(names)})
+        return True
 
     async def _remove(self, wanted: str) -> list[str]:
         state = self._state

@@ -37,10 +37,24 @@ class FleetStatus(msgspec.Struct):
     warnings: list[str] = []
 
 
+class JoinToken(msgspec.Struct):
+    """An unused token, without its secret. `issuer` is the host that accepts it, and `requester` has asked for it."""
+
+    id: str
+    issuer: str
+    requester: str
+    remaining_seconds: int
+
+
 STATUS = Kind[bool, FleetStatus]("status")
 DRAIN = Kind[tuple[str, bool], bool]("drain")
 """Starts or stops moving all nodes off the host with this name or ADDRESS:PORT."""
 TOKEN = Kind[bool, str]("token")
+LIST_TOKENS = Kind[bool, tuple[list[JoinToken], list[str]]]("list tokens")
+"""Returns the valid tokens of the fleet, and the hosts that have not reported theirs."""
+REVOKE_TOKEN = Kind[str, bool]("revoke token")
+CONFIRM = Kind[list[str], bool]("confirm")
+"""Declares that the hosts and roles with these names and key IDs are the operator's own (`origins`)."""
 REMOVE = Kind[str, list[str]]("remove")
 """Ends the admission of a host, and returns the hosts that do not know that yet."""
 ROTATE = Kind[bool, bool]("rotate")

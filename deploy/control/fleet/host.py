@@ -241,7 +241,7 @@ class FleetHost:
     def _connect(self) -> None:
         self._links.connect_to(known_addresses(self._settings, self._state))
         self._publish_soon()
-        if self._certified != (certified := (self.calls.regions, self._state.fleet_keys)):
+        if self._certified != (certified := (self.calls.regions, self._state.fleet_keys, self._state.rotation)):
             self._certified = certified
             self.on_certificates()
 
@@ -398,7 +398,7 @@ class FleetHost:
         problems += [f"region {each} is unreachable; `boreal cluster list` shows what works" for each in sorted(lost)]
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
         awake = sorted({key for presence in links.present.values() for key in presence.demanded})
-        warnings = self._admission.warnings() + self._rotation.warnings()
+        warnings = self._admission.warnings() + self._rotation.warnings() + await self._admission.tokens.warnings()
         return FleetStatus(
             hosts, list(state.placements.values()), awake, problems + self._problems(names_clusters=True), warnings
         )

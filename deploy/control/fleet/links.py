@@ -186,17 +186,23 @@ class Links:
 
     def serve(self, kind: Kind[Body, Result], handler: Callable[[Body], Awaitable[Result]]) -> None:
         """Register the handler of a request. The caller gets its expected errors as `Unavailable`."""
+        self._handlers[kind.name] = handler
+        self.serve_with_channel(kind, lambda _, body: handler(body))
 
-        async def answer(body: Body, reply: Reply) -> None:
+    def serve_with_channel(
+        self, kind: Kind[Body, Result], handler: Callable[[Channel, Body], Awaitable[Result]]
+    ) -> None:
+        """Do what `serve` does for a handler that must know who is asking. This host cannot `call` it."""
+
+        async def answer(channel: Channel, body: Body, reply: Reply) -> None:
             try:
-                reply(("", await handler(body)))
+                reply(("", await handler(channel, body)))
             except EXPECTED as error:
                 reply((str(error) or repr(error), None))
 
-        def start(_: Channel, body: Body, reply: Reply) -> None:
-            self._tasks.spawn(answer(body, reply))
+        def start(channel: Channel, body: Body, reply: Reply) -> None:
+            self._tasks.spawn(answer(channel, body, reply))
 
-        self._handlers[kind.name] = handler
         self.endpoint.serve(kind, start)
 
     async def call(self, name: str, kind: Kind[Body, Result], body: Body) -> Result:

@@ -24,6 +24,7 @@ from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import Condition, NamedClusters
 from deploy.control.service.operations import Caller, Operations, Response, RestoreCluster
 from deploy.control.service.settings import ServiceSettings
+from frontend.wire.auth.access_keys import AccessKey
 from journal.channel import Kind
 
 MEMBERS = 3
@@ -131,6 +132,16 @@ class Registry:
         sizes = [load.size_bytes for load in loads if load is not None]
         is_available = self._links.has_quorum(placement) and any(self._links.can_run(host, placement) for host in hosts)
         return Condition(is_available, bool(sizes), max(sizes, default=None))
+
+    def password_secrets(self) -> list[bytes]:
+        """Return the fleet's key and, until a rotation is told to finish, the one that it replaces."""
+        keys = self._state.fleet_keys
+        return list(dict.fromkeys([keys.current, keys.signing]))
+
+    def is_exposed(self, key: AccessKey) -> bool:
+        """Check whether a key, or the role of a temporary key, was valid at the start of an unfinished rotation."""
+        origin = key.session.role_key_id if key.session else key.id
+        return self._state.rotation is not None and origin in self._state.rotation.access_keys
 
     def get(self, identifier: str) -> Cluster | None:
         """Return a cluster of any region, or None."""

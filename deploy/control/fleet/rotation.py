@@ -4,6 +4,9 @@
 
 A command commits one stage. The steward of the system cluster does the rest from the state alone, so any host may crash
 at any time. Connections between hosts and between nodes do not depend on this key.
+
+No credential from before the start may yield one that outlasts the finish. Join tokens end at the start, an old access
+key gets only old passwords (`named_clusters`), and hosts and roles of doubted origin prevent the start (`origins`).
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.host_keys import HostKey, fingerprint
 from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.origins import ORIGINS, doubted
 from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, Changes, Rotation
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.audit import record_action
@@ -97,6 +101,8 @@ class KeyRotation:
             raise Unavailable(f"host {name} has no key of its own yet: start it, or run `boreal fleet remove {name}`")
         if state.rotation is not None and state.rotation.stage == "finishing":
             raise Unavailable("the previous rotation is finishing: wait for it with `boreal fleet rotate --finish`")
+        if doubts := list(doubted(state).values()):
+            raise Unavailable("\n".join(["a rotation would renew access that may be an intruder's:", *doubts]))
         new, sender = secrets.token_bytes(KEY_BYTES), HostKey("rotation")
         keys = state.fleet_keys = state.fleet_keys.including([new])
         receivers = [admissions[name].certificate for name in state.hosts if not admissions[name].removed_under]
@@ -112,12 +118,14 @@ class KeyRotation:
             sender=sender.certificate,
             encrypted={fingerprint(each): sender.cipher(each).encrypt(keys.text().encode()) for each in receivers},
         )
-        # dsql.env and the commands on a host use the oldest unrestricted key, which this one will be.
+        # dsql.env and the commands on a host use this unrestricted key from now on (`AccessKeys.defaults`).
         unrestricted = [key for key in valid if key.can_sign and {"*", "dsql:*"} & set(key.actions)]
         roles = {(key.principal, key.trust): key for key in valid if key.trust}  # no client knows their secrets
         for old in (*unrestricted[:1], *roles.values()):
             successor = AccessKey(*new_credentials(), old.principal, old.actions, int(trusted_time()), trust=old.trust)
-            changes["key", successor.id] = successor
+            changes["key", successor.id] = replace(successor, generation=len(keys.all))
+            if origin := state.read(ORIGINS).get(old.id):
+                changes[ORIGINS.name, successor.id] = origin
         for name in absent(state):
             changes |= removal(state, name)
         return changes

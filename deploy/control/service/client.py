@@ -120,14 +120,14 @@ class ServiceClient:
 
     @classmethod
     def _in_directory(cls, directory: Path) -> ServiceClient:
-        """Use the key that AWS_ACCESS_KEY_ID names if it is the service's, or else its oldest unrestricted key."""
+        """Use the key that AWS_ACCESS_KEY_ID names if it is the service's, or else its default unrestricted key."""
         if not (hosts := serving_hosts(directory)):
             raise ServiceError(f"no service is running in {directory}", _START_HINT)
         # A killed host leaves its file, so the default region stays the same.
         addresses = _addresses(directory if (directory / ADDRESSES_NAME).exists() else hosts[0])
-        keys = AccessKeys(hosts[0] / ACCESS_KEYS_NAME).all()
-        named = [key for key in keys if key.id == _variable("AWS_ACCESS_KEY_ID")]
-        for key in named or [key for key in keys if key.can_sign and {"*", "dsql:*"} & set(key.actions)]:
+        keys = AccessKeys(hosts[0] / ACCESS_KEYS_NAME)
+        named = [key for key in keys.all() if key.id == _variable("AWS_ACCESS_KEY_ID")]
+        for key in named or [key for key in keys.defaults() if {"*", "dsql:*"} & set(key.actions)]:
             return cls(addresses, key.id, key.secret, is_on_host=True)._through(hosts)
         create = shlex.join(["boreal", "auth", "access-key", "create", "NAME", "--data", str(directory)])
         raise ServiceError(f"{directory} has no access key for dsql:*", f"Create one with `{create}`.")

@@ -4,7 +4,8 @@ A cluster's name is its tag `Name`, and is looked up only in the caller's accoun
 on every peer, so that a Deny in one region holds. It saves one record, from which a fleet derives the changes to the
 peers in the same commit.
 
-The owner's password is not stored. It is derived from the service's secret and the salt of its verifier.
+The owner's password is not stored. It is derived from the service's secret and the salt of its verifier. During a
+fleet's rotation a cluster has a password for each secret, and a caller gets none that outlasts its own access key.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import re
 import secrets
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple, Protocol
 from urllib.parse import quote
 
@@ -27,10 +28,10 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.certificates import derive_secret
 from deploy.server.config import is_loopback
-from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey
 from frontend.wire.auth.admission import OWNER_ROLE
 from frontend.wire.auth.iam import ADMIN_ROLE, action_for
-from frontend.wire.auth.scram import ScramVerifier, make_verifier, parse_verifier, password_matches
+from frontend.wire.auth.scram import ScramVerifier, make_verifier, parse_verifiers, password_matches
 from frontend.wire.auth.sigv4 import create_token
 
 NAME_TAG = "Name"
@@ -77,6 +78,12 @@ class Hosts(Protocol):
     def condition(self, cluster: Cluster) -> Condition:
         """Return a cluster's condition without waking it."""
 
+    def password_secrets(self) -> list[bytes]:
+        """Return the secrets whose passwords are valid: the current one, and then those that a rotation will end."""
+
+    def is_exposed(self, key: AccessKey) -> bool:
+        """Check whether the end of a rotation will revoke an access key."""
+
 
 class SingleHost:
     """Implements `api.Calls` and `Hosts` for a service that is not part of a fleet."""
@@ -88,6 +95,7 @@ class SingleHost:
         self.call = NamedClusters(settings, store, self, lambda _: operations, monitor).call
         self._address = settings.client_host(), settings.pg_port
         self._nodes = nodes
+        self._secret = settings.password_secret
 
     def client_addresses(self, region: str) -> list[tuple[str, int]]:
         """Return this host's address."""
@@ -96,6 +104,14 @@ class SingleHost:
     def condition(self, cluster: Cluster) -> Condition:
         """Return the condition of the cluster's only node."""
         return Condition(cluster.identifier not in self._nodes.failing, self._nodes.is_awake(cluster.identifier))
+
+    def password_secrets(self) -> list[bytes]:
+        """Return the service's only secret."""
+        return [self._secret()]
+
+    def is_exposed(self, key: AccessKey) -> bool:
+        """Return False, because only a fleet has rotations."""
+        return False
 
 
 class NamedClusters:
@@ -295,11 +311,16 @@ class NamedClusters:
             )
         return replace(group[0], status="DELETING", deletion_protection=False, failure=None)
 
-    def _password(self, verifier: ScramVerifier) -> str:
-        settings = self._settings  # a rotation reaches one cluster after the other
-        for secret in reversed(settings.read_fleet_key().all if settings.fleet_host else [settings.password_secret()]):
-            if password_matches(verifier, password := _owner_password(secret, verifier.salt)):
+    def _password(self, verifiers: Sequence[ScramVerifier], caller: Caller) -> str:
+        """Return the newest password that the caller may have. A rotation reaches one cluster after the other."""
+        current, *ending = self._hosts.password_secrets()
+        is_exposed = self._hosts.is_exposed(caller.key)
+        for secret in ending if is_exposed else [current, *ending]:
+            password = _owner_password(secret, verifiers[0].salt)
+            if any(password_matches(each, password) for each in verifiers):
                 return password
+        if is_exposed:
+            raise ApiError("AccessDeniedException", "the password is newer than this access key: use a new access key")
         raise ApiError("ConflictException", "the password cannot be shown: the service's secret has changed")
 
     def _with_new_password(self, cluster: Cluster) -> Cluster:
@@ -308,7 +329,8 @@ class NamedClusters:
         if cluster.status == "PENDING_SETUP":
             raise invalid("the cluster is PENDING_SETUP: connect its peers first")
         salt = secrets.token_bytes(16)
-        return replace(cluster, owner_verifier=owner_verifier(self._settings.password_secret(), salt))
+        verifiers = [owner_verifier(secret, salt) for secret in self._hosts.password_secrets()]
+        return replace(cluster, owner_verifier=" ".join(verifiers))
 
     def _urls(self, group: Group, region: str, caller: Caller) -> Response:
         """Return the forms of the URL, with the hosts of `region` first, or else those of the caller's region."""
@@ -316,11 +338,11 @@ class NamedClusters:
         if region not in ("", *map(self._region, group)):
             raise invalid(f"the cluster is not in {region}: choose from {', '.join(map(self._region, group))}")
         first, *_ = group = sorted(group, key=lambda each: self._region(each) != (region or caller.region))
-        if (verifier := parse_verifier(first.owner_verifier.partition(" ")[0])) is None:
+        if not (verifiers := parse_verifiers(first.owner_verifier)):
             endpoint, key, user = settings.endpoint(first.identifier, first.region), caller.key, ADMIN_ROLE
             password = create_token(key.id, key.secret, self._region(first), endpoint, action_for(user), TOKEN_SECONDS)
         else:
-            user, password = OWNER_ROLE, self._password(verifier)
+            user, password = OWNER_ROLE, self._password(verifiers, caller)
         hosts = [
             (each, *address)
             for each in group
@@ -343,5 +365,6 @@ class NamedClusters:
             "url": f"postgresql://{user}:{secret}@{','.join(places)}{tail}{timeout}",
             "singleHostUrl": f"postgresql://{user}:{secret}@{places[0]}{tail}",
             "jdbcUrl": f"jdbc:postgresql://{','.join(places)}{tail}&user={user}&password={secret}",
-            "expiresInSeconds": TOKEN_SECONDS if verifier is None else None,
+            "expiresInSeconds": None if verifiers else TOKEN_SECONDS,
+            "endsWithRotation": self._hosts.is_exposed(caller.key),
         }

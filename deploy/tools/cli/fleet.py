@@ -58,11 +58,35 @@ def init(config_file: Path | None) -> None:
 
 @fleet.command()
 @_data
-def token(data: Path | None) -> None:
-    """Print a token with which one host can join. It lasts for an hour, or until this host restarts."""
-    from deploy.control.fleet.commands import TOKEN, ask
+@click.option("--list", "lists", is_flag=True, help="List the fleet's unused tokens instead, without their secrets.")
+@click.option("--revoke", metavar="ID", help="End the token with this ID instead. The token itself works too.")
+def token(data: Path | None, lists: bool, revoke: str | None) -> None:
+    """Print a token with which one host can join.
 
-    click.echo(ask(_running_host(data), TOKEN, True))
+    It lasts for an hour, or until this host restarts or is removed, or a rotation starts.
+    """
+    from deploy.control.fleet.commands import LIST_TOKENS, REVOKE_TOKEN, TOKEN, ask
+    from deploy.control.fleet.join_tokens import token_id
+    from deploy.server.text_tables import show, table
+
+    if lists and revoke is not None:
+        raise click.UsageError("--list and --revoke cannot be combined")
+    host = _running_host(data)
+    if revoke is not None:
+        _, slash, secret = revoke.strip().rpartition("/")
+        wanted = token_id(secret.encode()) if slash else revoke
+        ask(host, REVOKE_TOKEN, wanted)
+        click.echo(f"revoked token {wanted}")
+    elif lists:
+        tokens, silent = ask(host, LIST_TOKENS, True)
+        listing = table("ID", "issued by", "requested by", "expires in")
+        for each in tokens:
+            listing.add_row(each.id, each.issuer, each.requester, f"{each.remaining_seconds // 60} min")
+        show(listing)
+        if silent:
+            click.echo(f"warning: these hosts have not reported their tokens: {', '.join(silent)}", err=True)
+    else:
+        click.echo(ask(host, TOKEN, True))
 
 
 @fleet.command()
@@ -91,15 +115,30 @@ def remove(host: str, data: Path | None) -> None:
 
 
 @fleet.command()
+@click.argument("names", metavar="NAME...", nargs=-1, required=True)
+@_data
+def confirm(names: tuple[str, ...], data: Path | None) -> None:
+    """Keep hosts and roles that have come from a lost or removed host. `boreal status` gives each NAME.
+
+    An intruder on that host could have added them, so no rotation starts until each is confirmed or removed.
+    """
+    from deploy.control.fleet.commands import CONFIRM, ask
+
+    ask(_running_host(data), CONFIRM, list(names))
+    click.echo(f"confirmed {', '.join(names)}")
+
+
+@fleet.command()
 @_data
 @click.option("--finish", is_flag=True, help="End the overlap: revoke the old access keys, passwords and CA.")
 @click.option("--yes", is_flag=True, help="Finish without asking.")
 def rotate(data: Path | None, finish: bool, yes: bool) -> None:
     """Replace the fleet's key, the clients' CA, the passwords in URLs and the access keys.
 
-    The old ones stay valid until --finish, so that clients can change over without downtime.
+    The old ones stay valid until --finish, so that clients can change over without downtime. Unused join tokens end
+    immediately.
     """
-    from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE, ask
+    from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE, STATUS, ask
 
     host = _running_host(data)
     if finish and not yes:
@@ -115,6 +154,8 @@ def rotate(data: Path | None, finish: bool, yes: bool) -> None:
             raise CommandError(f"the rotation is still {answer[0]}", "It continues by itself; see `boreal status`.")
         time.sleep(0.5)
     _warn_of(answer[1])
+    for warning in ask(host, STATUS, True).warnings if finish else ():  # such as a host removed during the overlap
+        click.echo(f"warning: {warning}", err=True)
     click.echo(
         f"finished; load dsql.env again, and give clients {host / 'tls/ca.pem'} again, which now lacks the old CA"
         if finish

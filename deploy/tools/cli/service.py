@@ -486,6 +486,8 @@ def _show_urls(urls: Response) -> None:
         click.echo(f"\nJDBC:\n{urls['jdbcUrl']}")
     if seconds := urls["expiresInSeconds"]:
         click.echo(f"The cluster has no password, so the URL has a token for {seconds // 60} minutes.", err=True)
+    if urls.get("endsWithRotation"):  # release 0.2.0 does not send it
+        click.echo("This URL ends with the fleet's rotation, like your access key. A new key gets a new URL.", err=True)
 
 
 def _summary(found: Response) -> dict[str, str]:

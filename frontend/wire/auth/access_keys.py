@@ -90,6 +90,7 @@ class AccessKey(msgspec.Struct, frozen=True):
         principal: The ARN of the key's user, `arn:aws:iam::ACCOUNT:user/NAME`, or of a role. Keys may share one.
         actions: Patterns of the actions that the key may perform, such as `dsql:*` or `dsql:DbConnect`.
         created_at, revoked_at: Seconds since the Unix epoch.
+        generation: 0, or for a key that a fleet's rotation has created, the number of keys that the fleet has had.
     """
 
     id: str
@@ -100,6 +101,7 @@ class AccessKey(msgspec.Struct, frozen=True):
     revoked_at: float | None = None
     trust: Trust | None = None
     session: RoleSession | None = None
+    generation: int = 0
 
     def __repr__(self) -> str:
         return f"<access key {self.id} of {self.principal}>"
@@ -195,6 +197,10 @@ class AccessKeys:
     def all(self) -> list[AccessKey]:
         """Return all keys, including revoked ones, oldest first."""
         return list(self._read().values())
+
+    def defaults(self) -> list[AccessKey]:
+        """Return the keys that can sign, for a tool that names none: the latest rotation's, then the oldest first."""
+        return sorted((key for key in self.all() if key.can_sign), key=lambda key: -key.generation)
 
     def find(self, key_id: str) -> AccessKey | None:
         """Return the key with this ID, or None if there is none or it has been revoked.

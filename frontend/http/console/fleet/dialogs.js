@@ -108,12 +108,13 @@ export function Open({ account, cluster, onAccount, onClose }) {
 
 export function Connect({ account, cluster, onClose }) {
   const urls = usePolling(() => callApi(account, "GET", `/named-cluster/${cluster.identifier}/url`), []);
-  const forms = ({ url, singleHostUrl, jdbcUrl, expiresInSeconds: seconds }) => html`
+  const forms = ({ url, singleHostUrl, jdbcUrl, expiresInSeconds: seconds, endsWithRotation }) => html`
     <${Url} label="URL" url=${url} />
     ${url !== singleHostUrl && html`<${Url} label="URL with one host, without failover" url=${singleHostUrl} />`}
     <${Url} label="JDBC URL" url=${jdbcUrl} />
     <p class="muted">
       The copied text includes ${seconds ? `a token for ${count(seconds / 60, "minute")}` : "the owner's password"}.
+      ${endsWithRotation && "It ends with the fleet's rotation, like your access key. A new key gets a new URL."}
     </p>`;
   return html`
     <${Dialog} title="Connect to ${nameOf(cluster)}" onClose=${onClose}>
