@@ -32,7 +32,7 @@ _DESCRIBE_EXECUTE = message(b"D", b"P\0") + message(b"E", b"\0" + _INT32(0))
 _FLUSH = message(b"H", b"")
 _SYNC = message(b"S", b"")
 
-_TRANSPORT_PARAMETERS = ("ssl", "channel_binding", "connect_timeout")
+_TRANSPORT_PARAMETERS = ("ssl", "channel_binding", "connect_timeout", "keepalives", "tcp_user_timeout")
 """Name prefixes of the connection string parameters that configure a client's socket, and not the session."""
 
 _TRANSACTION_MODES = {

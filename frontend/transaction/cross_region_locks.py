@@ -71,6 +71,7 @@ from frontend.transaction.shared_leases import (
     row_scopes,
     shared_scope,
 )
+from journal.adjudication.adjudicator import LOCK_OF_STRENGTH
 from journal.event import FIRST_TABLE, RELATION_BYTES
 from storage.catalog.objects import Table
 from storage.optimizations import ENABLED
@@ -114,9 +115,9 @@ class CrossRegionLocks(LockTable):
     """
 
     __slots__ = (
-        "_candidates", "_choices_count", "_current", "_granted", "_is_known", "_leases", "_locked", "_never_shares",
-        "_node_locks", "_only_granted", "_only_regional", "_open", "_owner", "_pending", "_recalls", "_refused",
-        "_regional", "_reported", "_requester", "has_conflicted",
+        "_candidates", "_choices_count", "_clause_keys", "_current", "_granted", "_is_known", "_leases", "_locked",
+        "_never_shares", "_node_locks", "_only_granted", "_only_regional", "_open", "_owner", "_pending", "_recalls",
+        "_refused", "_regional", "_reported", "_requester", "has_conflicted",
     )  # fmt: skip
 
     spans_regions = True
@@ -148,6 +149,7 @@ class CrossRegionLocks(LockTable):
         self._pending: dict[Request, None] = {}  # an ordered set
         self._granted: dict[LockKey, tuple[int, ...]] = {}  # the locks at the manager, as in `Holds`
         self._reported: set[LockKey] = set()  # those of them that may conflict with another region's
+        self._clause_keys: set[LockKey] = set()  # the rows that a locking clause, or `never_shares`, has asked for
         self._recalls: set[Scope] = set()
         self._only_granted: list[LockKey] = []  # locks at the manager that the region's table may lack
         self._only_regional: list[LockKey] = []  # and the reverse
@@ -412,6 +414,8 @@ class CrossRegionLocks(LockTable):
         for place, (key, request) in enumerate(requests):
             if not self._needs_manager(key, request):
                 continue
+            if request & CLAUSE or self._never_shares:
+                self._clause_keys.add(key)
             is_written = not request & PROBE and isinstance(key, bytes) and key in writes
             if not self._has_granted(key, request):
                 places.append(place)
@@ -540,12 +544,32 @@ class CrossRegionLocks(LockTable):
 
         The earlier locks are kept, so that a job which the transaction has taken from a queue stays its own.
         """
-        self.has_conflicted, transaction = False, self._transaction
-        for place, key in enumerate(transaction.locked_keys[:LOCKS_MAX]):
+        self.has_conflicted = False
+        if (place := self._first_doubtful_lock()) is not None:
+            self._transaction.release_locks(place)
+
+    def _first_doubtful_lock(self) -> int | None:
+        for place, key in enumerate(self._transaction.locked_keys[:LOCKS_MAX]):
             is_granted = key in self._granted and key not in self._reported
             if isinstance(key, bytes) and not is_granted and self._needs_manager(key, self._regional_mode(key)):
-                transaction.release_locks(place)
-                return
+                return place
+        return None
+
+    def promised_locks(self) -> dict[bytes, int]:
+        """Return the LockStrength of each row that the transaction uses, and has locked against all regions.
+
+        No other transaction can have committed a conflicting change to these rows, unless the lock was lost.
+        """
+        transaction = self._transaction
+        keys = [key for key in self._clause_keys | (self._granted.keys() - self._reported) if isinstance(key, bytes)]
+        used = [key for key in keys if key in transaction.writes or key in transaction.locks]
+        return {key: LOCK_OF_STRENGTH[self._regional_mode(key) & STRENGTH_MASK or NO_KEY_UPDATE] for key in used}
+
+    def restart_releases(self, keys: Iterable[bytes]) -> bool:
+        """Check whether `prepare_restart` would release the lock of a locking clause on one of these rows."""
+        if (place := self._first_doubtful_lock()) is None:
+            return False
+        return not self._clause_keys.intersection(keys) <= set(self._transaction.locked_keys[:place])
 
     def report(self, scopes: Set[Scope]) -> None:
         """Tell the manager of the locks that were taken under these leases. COMMIT checks rows beyond `LOCKS_MAX`."""

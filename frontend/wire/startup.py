@@ -375,7 +375,11 @@ class StartupHandler(asyncio.Protocol):
         settings = dict(messages.parse_options(parameters.pop("options", "")))
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
         if cluster_id:
-            settings.pop("connect_timeout", None)  # It is in the cluster's URL for libpq, and asyncpg passes it on.
+            # The cluster's URL has these options for libpq's own socket, and asyncpg passes them on.
+            if "keepalives_idle" in settings:  # Without that one, the client means the server's parameter.
+                settings.pop("tcp_user_timeout", None)
+            for name in ("connect_timeout", "keepalives_idle", "keepalives_interval", "keepalives_count"):
+                settings.pop(name, None)
             for name in CLUSTER_ID_OPTIONS:
                 if settings.pop(name, cluster_id) != cluster_id:
                     raise messages.protocol_violation(

@@ -325,6 +325,16 @@ def test_a_job_stays_locked_during_a_replay(sessions: Sessions) -> None:
     assert waiting.result().rowcount == 0
 
 
+@pytest.mark.parametrize("clause", ["FOR UPDATE", "FOR UPDATE SKIP LOCKED", "FOR SHARE NOWAIT"])
+def test_no_replay_releases_the_lock_of_a_clause(sessions: Sessions, clause: str) -> None:
+    for sql in ("BEGIN", ADD, f"SELECT id FROM u WHERE id = 1 {clause}"):
+        sessions.far.execute(sql)
+    sessions.near.execute(ADD)
+    with pytest.raises(errors.SerializationFailure):
+        sessions.far.execute("COMMIT")
+    assert value(sessions.far, "SELECT sum(v) FROM t") == 1
+
+
 # ── the manager ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -356,6 +366,24 @@ def test_locks_and_waits_survive_the_region_of_the_manager(tmp_path: Path, fault
         sessions.far.execute("COMMIT")
         assert waiting.result().fetchall() == [(1,)]
         made.heal()
+
+
+@pytest.mark.release
+def test_a_block_that_has_lost_a_lock_in_a_partition_fails(tmp_path: Path) -> None:
+    with running(tmp_path, LocalCluster.module) as made, ExitStack() as stack:
+        sessions = Sessions(made, stack)
+        take = "SELECT id FROM t WHERE id = {} FOR UPDATE SKIP LOCKED"
+        assert value(sessions.observer, take.format(1)) == 1
+        sessions.far.execute(f"BEGIN; {take.format(1)}")
+        sessions.also_far.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 2")
+        made.partition([sessions.nodes[1].name])
+        eventually(lambda: _succeeds(sessions.near, "SELECT FROM t WHERE id IN (1, 2) FOR UPDATE"), 60)
+        made.heal()
+        eventually(lambda: _succeeds(sessions.observer, "UPDATE u SET v = 1"), 60)
+        for session in (sessions.far, sessions.also_far):
+            with pytest.raises(errors.SerializationFailure):
+                session.execute("INSERT INTO child DEFAULT VALUES; COMMIT")
+        assert value(sessions.near, "SELECT count(*) FROM child") == 0
 
 
 def _succeeds(session: Connection, sql: str) -> bool:

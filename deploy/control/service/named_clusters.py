@@ -40,7 +40,9 @@ MATCHES_MAX = 2
 TOKEN_SECONDS = 900
 URL_HOSTS_MAX = 3
 """How many hosts of each region a URL lists."""
-CONNECT_SECONDS_MAX = 10
+LIBPQ_TIMEOUTS = "&connect_timeout=10&tcp_user_timeout=10000&keepalives_idle=5&keepalives_interval=1"
+"""Makes a client leave a silent host after 10 s. asyncpg sends these to `frontend.wire.startup`, which drops them."""
+JDBC_TIMEOUTS = "&connectTimeout=10&tcpKeepAlive=true"
 """How long libpq waits for a silent host before it tries the next. That is JDBC's default; its own is no limit."""
 
 Group = list[Cluster]
@@ -338,10 +340,10 @@ class NamedClusters:
             user = f"{user}.{first.identifier}"
         places = list(dict.fromkeys(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for _, host, port in hosts))
         secret, tail = quote(password, safe=""), f"/postgres?sslmode={'disable' if is_local else 'require'}"
-        timeout = "" if is_local or len(hosts) == 1 else f"&connect_timeout={CONNECT_SECONDS_MAX}"
+        timeouts, jdbc_timeouts = ("", "") if is_local else (LIBPQ_TIMEOUTS, JDBC_TIMEOUTS)
         return {
-            "url": f"postgresql://{user}:{secret}@{','.join(places)}{tail}{timeout}",
-            "singleHostUrl": f"postgresql://{user}:{secret}@{places[0]}{tail}",
-            "jdbcUrl": f"jdbc:postgresql://{','.join(places)}{tail}&user={user}&password={secret}",
+            "url": f"postgresql://{user}:{secret}@{','.join(places)}{tail}{timeouts}",
+            "singleHostUrl": f"postgresql://{user}:{secret}@{places[0]}{tail}{timeouts}",
+            "jdbcUrl": f"jdbc:postgresql://{','.join(places)}{tail}{jdbc_timeouts}&user={user}&password={secret}",
             "expiresInSeconds": TOKEN_SECONDS if verifier is None else None,
         }

@@ -299,6 +299,7 @@ class Router:
                 "supports server name indication (SNI), or log in as ROLE.ID, as in `boreal cluster url NAME`.",
             )
         identifier = name.partition(".")[0]
+        self._require_service(identifier)
         if self._supervisor.offer(identifier, accepted, client):
             return
         try:
@@ -326,11 +327,16 @@ class Router:
         settings = dict(messages.parse_options(parameters.get("options", ""))) | parameters
         suffix = re.search(r"\.([a-z0-9]{26})\Z", parameters.get("user", ""))
         identifier = next((settings[name] for name in options if name in settings), suffix[1] if suffix else "")
-        refusal = self._supervisor.refusal(suffix[1]) if suffix else None
-        # The status of the cluster (08004) may be outdated here. `hand_over` refreshes it, and checks it again.
-        if suffix and refusal and (refusal.sqlstate != "08004" or identifier != suffix[1]):
-            raise refusal  # the driver then tries the next host of its URL
+        if suffix and identifier != suffix[1] and (refusal := self._supervisor.refusal(suffix[1])):
+            raise refusal
         return identifier
+
+    def _require_service(self, identifier: str) -> None:
+        """Raise SqlError if the cluster cannot work through this host, so that the driver tries its next one."""
+        refusal = self._supervisor.refusal(identifier)
+        # The status of the cluster (08004) may be outdated here. `hand_over` refreshes it, and checks it again.
+        if refusal is not None and refusal.sqlstate != "08004":
+            raise refusal
 
 
 def server_name(hello: bytes) -> str:

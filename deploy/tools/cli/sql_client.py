@@ -21,6 +21,7 @@ from rich.cells import cell_len
 from deploy.tools.cli.discovery import CLUSTER_DIRECTORY, NODE_DIRECTORY, START_HINT
 from deploy.tools.cli.errors import CommandError, describe
 from deploy.tools.cli.target import Target
+from journal import system
 
 SYSTEM_PATH = "pg_catalog, pg_temp"
 """The search_path for a command's own statements. Any other may contain functions that another role has planted."""
@@ -28,6 +29,12 @@ _CANCEL_REQUEST = struct.pack("!ii", 16, 80877102)
 _SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 _NUMERIC_TYPES = {20, 21, 23, 26, 28, 29, 700, 701, 790, 1700, 5069}
 """OIDs of the types that psql aligns to the right."""
+_TCP_OPTIONS = {
+    "tcp_user_timeout": system.TCP_USER_TIMEOUT,
+    "keepalives_idle": system.TCP_KEEPIDLE,
+    "keepalives_interval": system.TCP_KEEPINTVL,
+    "keepalives_count": system.TCP_KEEPCNT,
+}
 _LOGIN_HINTS = {
     "3D": "Name an existing database with -d. `SELECT datname FROM pg_database` lists them.",
     "28": "Name the role with -U, and put its password in PGPASSWORD or in the URL.",
@@ -147,7 +154,13 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
 
 def _open_socket(target: Target) -> socket.socket:
     if not target.host.startswith("/"):
-        return socket.create_connection((target.hostaddr or target.host, target.port), target.connect_timeout or None)
+        address = target.hostaddr or target.host, target.port
+        connected = socket.create_connection(address, target.connect_timeout or None)
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, amount in target.tcp_options:
+            if amount and (option := _TCP_OPTIONS[name]) is not None:  # As in libpq, 0 selects the system's default.
+                connected.setsockopt(socket.IPPROTO_TCP, option, amount)
+        return connected
     with socket.socket(socket.AF_UNIX) as connected:
         connected.settimeout(target.connect_timeout or None)
         connected.connect(f"{target.host}/.s.PGSQL.{target.port}")

@@ -30,6 +30,7 @@ _CHOICES = {
     "gssencmode": ("disable", "prefer"),
 }
 _UNSUPPORTED = ("service", "sslcrl", "sslcrldir", "ssl_min_protocol_version", "require_auth")
+_TCP_OPTIONS = ("tcp_user_timeout", "keepalives_idle", "keepalives_interval", "keepalives_count")
 _URL_HINT = "Write postgresql://ROLE@HOST:PORT/DATABASE, optionally followed by ?sslmode=MODE&sslrootcert=FILE."
 
 
@@ -43,6 +44,7 @@ class Target:
         is_guess: True if the port is only the default, so that a PostgreSQL server may be listening there.
         is_from_variables: True if only libpq's variables name the server, which may also be PostgreSQL.
         connect_timeout: In seconds, for each host. 0 means no limit.
+        tcp_options: (name, value) of libpq's options for keepalives and `tcp_user_timeout`, if they are given.
         others: The (host, hostaddr, port) to try in order if this one is not available.
         http_url: Where the same database serves HTTP, or "" if that is unknown. Without a port, `port` applies.
         find_places: Implements `places` for a fleet's cluster or a sandbox.
@@ -64,6 +66,7 @@ class Target:
     options: str = ""
     application_name: str = ""
     connect_timeout: int = 15
+    tcp_options: tuple[tuple[str, int], ...] = ()
     others: tuple[tuple[str, str, int], ...] = ()
     http_url: str = field(default="", compare=False)
     find_places: Callable[[Target], dict[str, Target]] | None = field(default=None, compare=False)
@@ -95,6 +98,7 @@ class Target:
             "connect_timeout",
         )
         found = {name: str(getattr(self, name)) for name in names}
+        found |= {name: str(value) for name, value in self.tcp_options}
         found |= {"host": ",".join(hosts), "port": ",".join(map(str, ports))}
         if any(addresses):
             found["hostaddr"] = ",".join(addresses)
@@ -159,6 +163,10 @@ def parse_url(url: str) -> dict[str, str]:
 def from_parameters(given: Mapping[str, str], *, is_dsql_only: bool = False) -> Target:
     """Complete libpq's parameters from `variables_for`. Raise CommandError for an invalid or unsupported one."""
     found = {**variables_for(given.get("host") or os.environ.get("PGHOST", ""), is_dsql_only=is_dsql_only), **given}
+    tcp_options = {name: found.pop(name) for name in _TCP_OPTIONS if name in found}
+    for name, value in tcp_options.items():
+        if not re.fullmatch("[0-9]{1,9}", value):
+            raise CommandError(f"{name} {value} is invalid", "Give a whole number.")
     for name, value in found.items():
         if name in _UNSUPPORTED or name not in _VARIABLES:
             source = f"the URL parameter {name}" if name in given else _VARIABLES[name]
@@ -181,7 +189,8 @@ def from_parameters(given: Mapping[str, str], *, is_dsql_only: bool = False) -> 
         if value and (name == "dbname" or isinstance(getattr(Target, name, None), str))
     }
     texts |= {"host": host, "hostaddr": hostaddr}
-    return Target(**texts, port=port, connect_timeout=int(timeout), others=tuple(others))
+    amounts = tuple((name, int(value)) for name, value in tcp_options.items())
+    return Target(**texts, port=port, connect_timeout=int(timeout), tcp_options=amounts, others=tuple(others))
 
 
 def addresses_in(parameters: Mapping[str, str]) -> list[tuple[str, str, int]]:

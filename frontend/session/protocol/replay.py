@@ -9,7 +9,8 @@ client cannot tell it from a first run that had waited. Spanner's JDBC driver re
 
 The log begins with the first statement that writes or locks. Earlier reads remain valid under READ COMMITTED. It has
 the bytes that were sent, so it does not depend on how or where a statement ran. A block is not replayed if it has
-state outside its write buffer (`ReplayingSession.may_replay`).
+state outside its write buffer (`ReplayingSession.may_replay`), or has lost a lock. Its client may have relied on that
+lock between two statements, so equal results would not make the two runs equal.
 
 Only the sessions of a cluster with several regions have these classes.
 """
@@ -269,11 +270,20 @@ class ReplayingSession(Session):
         """Discard the block's work and run its finished statements again. `may_replay` must be true.
 
         Raises:
-            SqlError: `conflict` if a result differs; a deadlock, timeout or cancellation during the replay.
+            SqlError: `conflict` if a result differs or a lock is lost; a deadlock, timeout or cancellation during the replay.
         """
+        locks, journal = self.block.cross_region_locks, self.services.backend.journal
+        assert locks is not None
+        promised, snapshot = locks.promised_locks(), self.block.current().snapshot
+
+        def has_lost_lock() -> bool:
+            return bool(promised) and journal.predict_conflict(0, snapshot, {}, promised, (), {}) is not None
+
         try:
             finished = yield from self._finished_statements()
             while True:
+                if locks.restart_releases(promised) or has_lost_lock():
+                    raise _Differs
                 self._replays_count += 1
                 self.block.statement.restart_transaction()
                 self._restore_sequences()
@@ -285,6 +295,8 @@ class ReplayingSession(Session):
                         self.block.statement.restorers.clear()
                         yield TICK
                     if not self._log or self._log_changes != self._changes_count():  # Notices can fill the log.
+                        raise _Differs
+                    if has_lost_lock():  # Each statement has advanced the snapshot without checking the later ones.
                         raise _Differs
                     return
                 except (SqlError, Interrupted) as end:
