@@ -559,6 +559,9 @@ class SystemInformation(Protocol):
     def transaction_snapshot(self, snapshot: int | None) -> str:
         """Return the pg_snapshot value for a snapshot (µs) that the transaction reads at, or for its current one."""
 
+    def track_writers(self) -> list[int]:
+        """Give the database's writers IDs. Return the 32-bit IDs of the open transactions of other regions."""
+
     def transaction_status(self, txid: int) -> Generator[float, None, str]:
         """Return "committed", "aborted", "in progress", or "unknown" for a transaction, yielding seconds to wait."""
 

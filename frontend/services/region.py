@@ -159,6 +159,10 @@ class Region:
     def _all_links(self) -> dict[str, Channel]:
         return self.links | self.distant_links
 
+    def known_names(self) -> set[str]:
+        """Return the names of all other nodes that may be serving SQL, in any region, whether or not they are live."""
+        return {*self._roster(), *self._distant_roster(), *self._all_links, *self.lost_at, *self.siblings} - {self.name}
+
     # ── requests ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def serve(self, kind: Kind[Body, Any], handler: Callable[[Channel, Body, Reply], None]) -> None:

@@ -10,6 +10,9 @@ the open transactions, and every later registration gets a higher ID. No clock a
 The value is the *ticket*, which is the ordinary transaction ID of the registration. Registrations and removals are
 checked for conflicts, so a delayed one cannot change the row of a later transaction.
 
+The key of a *late* transaction, which had written before it was registered, ends with the OID of its database. See
+`frontend.session.state.tracked_writers`, which also decides whether ordinary writers are registered.
+
 **Failures.** A node removes its own rows that no session has. While a transaction is open for more than a second, its
 node writes heartbeats. Other nodes remove the row if those stop. The transaction's COMMIT depends on the ticket, which
 such a removal lists among its catalog changes, so it cannot commit afterward.
@@ -28,11 +31,11 @@ from typing import TYPE_CHECKING
 from msgspec import msgpack
 
 from frontend.services.node_leases import has_left
-from journal.event import Lock, LockStrength, Outcome, Proposal, Verdict, WriteKind
+from journal.event import FIRST_ORDERED_ID, Lock, LockStrength, Outcome, Proposal, Verdict, WriteKind
 from journal.log.lookup import position_after
 from journal.proposals.transaction_ids import node_of_transaction, ordered_id
 from storage.encoding import keys
-from storage.encoding.messages import OPEN_TRANSACTIONS_PREFIX, TRANSACTION_HEARTBEATS_PREFIX
+from storage.encoding.messages import OPEN_TRANSACTIONS_PREFIX, TRACKED_DATABASES_PREFIX, TRANSACTION_HEARTBEATS_PREFIX
 from storage.store import all_pairs
 from storage.waiting import Pending
 
@@ -44,6 +47,9 @@ if TYPE_CHECKING:
 HEARTBEAT_POLLS = 2
 GONE_POLLS = 10
 """A node whose heartbeat has not changed during this many polls counts as failed."""
+
+LOWEST_ID = FIRST_ORDERED_ID + 3
+"""Precedes every `ordered_id`. Its low 32 bits are those of PostgreSQL's first normal ID."""
 
 ATTEMPTS_MAX = 3
 _REPEATED = (Outcome.CONFLICT, Outcome.TOO_OLD, Outcome.UNKNOWN)
@@ -57,13 +63,17 @@ logger = logging.getLogger(__name__)
 class Registration:
     """One transaction's row.
 
+    Args:
+        late_in: The OID of the transaction's database if it is late, otherwise 0.
+
     Attributes:
         txid: The transaction's ID, or 0 until the row is committed.
         decided: Finishes when `txid` or `refusal` has been set.
         may_commit: The transaction has been proposed, and has not been rejected.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, late_in: int = 0) -> None:
+        self.late_in = late_in
         self.key = b""
         self.ticket = self.txid = self.polls = 0
         self.decided = Pending()
@@ -72,7 +82,12 @@ class Registration:
 
 
 class TransactionRegistry:
-    """Registers this node's transactions, and reads those of all nodes."""
+    """Registers this node's transactions, and reads those of all nodes.
+
+    Attributes:
+        tracking_polls: By OID, the databases whose writers this process registers, and for how many more polls.
+        complete_at: By database OID, a snapshot that lists all writers although it precedes `tracked_since`.
+    """
 
     def __init__(self, backend: Backend, *, is_alone: bool) -> None:
         self._backend = backend
@@ -81,13 +96,16 @@ class TransactionRegistry:
         self._own: dict[bytes, Registration] = {}  # by key, until the row's deletion is decided
         self._silent: dict[tuple[int, int], int] = {}  # polls, by another node's ticket and the time of its heartbeat
         self._polls = 0
+        self.tracking_polls: dict[int, int] = {}
+        self.complete_at: dict[int, int] = {}
         self._position_after: Callable[..., int] = lru_cache(_POSITIONS_KEPT)(position_after)
 
     # ── this node's transactions ───────────────────────────────────────────────────────────────────────────────────
 
     def register(self, entry: Registration, attempts: int = ATTEMPTS_MAX) -> None:
         """Start to commit a transaction's row. The caller must end with `remove`."""
-        slots = (OPEN_TRANSACTIONS_PREFIX + _SLOT.pack(self._backend.node_id, slot) for slot in count())
+        suffix = entry.late_in.to_bytes(4) if entry.late_in else b""
+        slots = (OPEN_TRANSACTIONS_PREFIX + _SLOT.pack(self._backend.node_id, slot) + suffix for slot in count())
         entry.key = next(key for key in slots if key not in self._own and not self._ticket_in(key))
         entry.ticket = self._backend.next_transaction_id()
         self._own[entry.key] = entry
@@ -131,7 +149,7 @@ class TransactionRegistry:
 
         entry.has_ended = True
         if not entry.decided.is_done:
-            entry.decided.callbacks.append(partial(self.remove, entry, done))
+            entry.decided.callbacks.append(partial(self.remove, entry, done, commits=commits))
         elif self._ticket_in(entry.key) != entry.ticket:
             decided()
         else:
@@ -176,6 +194,22 @@ class TransactionRegistry:
             if heartbeat := self._view.store.get(key, snapshot):
                 known |= _decode_ids(heartbeat)
         return {known.get(ticket) or self._id_of(key, snapshot, log): ticket for key, ticket in rows.items()}
+
+    def late_at(self, database: int, snapshot: int) -> set[int]:
+        """Return the tickets of a database's late transactions that were open at `snapshot`."""
+        start, suffix = len(OPEN_TRANSACTIONS_PREFIX) + _SLOT.size, database.to_bytes(4)
+        return {ticket for key, ticket in self._rows(snapshot).items() if key[start:] == suffix}
+
+    def tracked_since(self, database: int, snapshot: int) -> int:
+        """Return when the database's row was last renewed (µs), or 0 if `snapshot` may not list all its writers."""
+        version = self._view.store.get_version(tracking_key(database), snapshot)
+        return version[0] if version is not None and version[1] else 0
+
+    def tracked_databases(self) -> list[int]:
+        """Return the OIDs of the databases that have such a row now."""
+        low, view = TRACKED_DATABASES_PREFIX, self._view
+        rows = all_pairs(view.store.scan(low, keys.successor(low), view.snapshot))
+        return [int.from_bytes(key[len(low) :]) for key, _ in rows]
 
     def _id_of(self, key: bytes, snapshot: int, log: Callable[[], ReadableLog]) -> int:
         version = self._view.store.get_version(key, snapshot)
@@ -226,6 +260,11 @@ class TransactionRegistry:
         if not self._is_alone or self._view.store.get(key, snapshot) != value:
             proposal = Proposal(self._backend.next_transaction_id(), snapshot, [(key, value, int(WriteKind.UPDATE))])
             self._backend.journal.propose(proposal, lambda _: None)
+
+
+def tracking_key(database: int) -> bytes:
+    """Return the key of the row that says that all writers of the database with this OID are registered."""
+    return TRACKED_DATABASES_PREFIX + database.to_bytes(4)
 
 
 def _heartbeat_key(ticket: int) -> bytes:

@@ -42,6 +42,8 @@ OPEN_TRANSACTIONS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 10)
 TRANSACTION_HEARTBEATS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 11)
 WRONG_TIMES_KEY = keys.prefix(PRESENCE_STORAGE_ID, 12)
 """The periods for which commit timestamps are wrong (`storage.wrong_times`)."""
+TRACKED_DATABASES_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 20)
+"""The databases in which every writer takes an ID (`frontend.session.state.tracked_writers`)."""
 DERIVED_KEY = keys.prefix(JOBS_STORAGE_ID, 3)
 """Written by every transaction that derives an index (`storage.mvcc.derived_indexes`)."""
 ERASED_PREFIXES = (STATISTICS_STORAGE_ID.to_bytes(4), MESSAGES_PREFIX, NOTIFICATIONS_PREFIX, AUTO_STATISTICS_PREFIX)

@@ -120,3 +120,32 @@ def test_the_transactions_of_a_dead_node_are_aborted_together(cluster: LocalClus
         cluster.kill(other)
         eventually(lambda: value(reader, f"SELECT {XMIN} > '{later}'"), 300)
     assert count <= cluster.log(leader).read_text().count("aborting one of its transactions") <= 2 * count
+
+
+def test_a_reader_waits_for_the_ordinary_writers_of_another_region(cluster: LocalCluster) -> None:
+    first, second = full_nodes(cluster)
+    with connect(cluster, first) as reader, connect(cluster, second) as writer:
+        reader.execute("CREATE TABLE o (id int PRIMARY KEY); CREATE TABLE cp (x xid8)")
+        for number in (1, 2):  # before and after the first snapshot function
+            writer.execute(f"BEGIN; INSERT INTO o VALUES ({number})")
+            checkpoint = value(reader, "SELECT pg_current_xact_id()")
+            assert not value(reader, f"SELECT {XMIN} > '{checkpoint}'")
+            listed = "SELECT count(*) FROM pg_stat_activity, pg_snapshot_xip(pg_current_snapshot()) x"
+            assert value(reader, f"{listed} WHERE backend_xid = x::xid") == 1
+            writer.execute("COMMIT")
+            assert value(reader, f"SELECT count(*) FROM o WHERE {XMIN} > '{checkpoint}'") == number
+
+
+def test_a_writer_that_the_first_reader_cannot_reach_does_not_commit(cluster: LocalCluster) -> None:
+    leader = lead(cluster)
+    [other] = set(full_nodes(cluster)) - {leader}
+    with connect(cluster, leader) as reader, connect(cluster, other) as writer:
+        writer.execute("BEGIN; INSERT INTO outbox VALUES ('1', 1)")
+        checkpoint = value(reader, "SELECT pg_current_xact_id()")
+        cluster.pause(other)
+        assert value(reader, f"SELECT {XMIN} > '{checkpoint}'")
+        cluster.resume(other)
+        cluster.wait_until_ready([other])
+        with pytest.raises(psycopg.errors.SerializationFailure):
+            writer.execute("COMMIT")
+        assert value(reader, "SELECT count(*) FROM outbox") == 0

@@ -57,6 +57,7 @@ from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.open_transactions import local_status, serve_open_transactions
+from frontend.session.state.tracked_writers import poll_tracked_writers, serve_tracked_writers
 from frontend.session.system.activity import serve_activity
 from frontend.session.system.node_statistics import serve_statistics
 from frontend.session.system.pg_locks import serve_lock_views
@@ -274,6 +275,7 @@ class SqlPart(ABC):
         serve_activity(services)
         serve_statistics(services)
         serve_open_transactions(services)
+        serve_tracked_writers(services)
         serve_lock_views(services)
         serve_lock_waits(services)
         return services
@@ -427,6 +429,7 @@ class SqlPart(ABC):
             services.presence.update({client.login.database for client in clients_of(services)})
             services.status_requests.poll(lambda txid: local_status(services, txid))
             services.transactions.poll()
+            poll_tracked_writers(services)
             end_deadlocks(services)
             end_sessions_of_dropped_databases(services)
             if self.revocations is not None:

@@ -253,6 +253,8 @@ def _prepared(
     if client.block.current().read_only and not is_temporary(table.oid):
         raise SqlError("25006", "cannot execute COPY FROM in a read-only transaction")
     client.block.current().begin_dml()
+    if not is_temporary(table.oid):
+        client.runner.identify_writer()
     names = [column.name for column in columns]
     options, recoder = _options(node, names, table, client.context.get_setting("client_encoding"))
     if any(option.name == "freeze" and boolean_option("freeze", option.value) for option in node.options):

@@ -93,6 +93,9 @@ class Client:
         self.context.sequences.lock = partial(self.context.sequence_functions.lock_for_use, self.tasks, retry.wait)
         self.throttle = Throttle(services, self.context, partial(clients_of, services))
         self.runner = self.runner_class(self, self.block, self.context, self.limits, retry, self.throttle)
+        registry = services.transactions  # A process that has just started may not have polled yet.
+        is_tracked = registry.tracked_since(login.database, self.view.snapshot) > 0
+        self.runner.set_tracking(is_tracked or login.database in registry.tracking_polls)
         self.statements = Statements(services, self.block, self.context)
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others

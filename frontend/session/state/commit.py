@@ -147,10 +147,8 @@ class SessionCommit:
             SqlError: The journal accepts no commits.
         """
         transaction = self._block.current()
-        if (entry := self.registration) is None:
-            entry = self.registration = Registration()
-            self._block.is_used = True
-            self._services.transactions.register(entry)
+        is_tracked = self._block.newest.catalog.database_oid in self._services.transactions.tracking_polls
+        entry = self.start_registration(is_late=transaction.must_propose and not is_tracked)
         waiting.wait(entry.decided)
         if entry.refusal is not None:
             self.registration = None
@@ -160,6 +158,14 @@ class SessionCommit:
         transaction.assigned_id = entry.txid
         return entry.txid
 
+    def start_registration(self, *, is_late: bool) -> Registration:
+        """Return the transaction's registration, which may not be decided yet. Start one if it has none."""
+        if self.registration is None:
+            self.registration = Registration(self._block.newest.catalog.database_oid if is_late else 0)
+            self._block.is_used = True
+            self._services.transactions.register(self.registration)
+        return self.registration
+
     def unregister(self, done: Callable[[], object] | None = None, *, commits: bool = False) -> None:
         """End the transaction's registration, if it has one. The arguments are for `TransactionRegistry.remove`."""
         entry, self.registration = self.registration, None
@@ -168,8 +174,11 @@ class SessionCommit:
 
     def _commits_only_registration(self, entry: Registration, transaction: Transaction) -> bool:
         """Make the commit end the registration. Return True if it has no other writes, and is now under way."""
-        if entry.txid != transaction.assigned_id or not entry.txid:  # The wait for the ID was canceled.
-            self.unregister()
+        if entry.late_in and entry.txid and transaction.buffer.write_only is None:
+            transaction.assigned_id = entry.txid  # A reader has registered it, and it has not asked for its ID.
+        if entry.txid != transaction.assigned_id or not entry.txid:
+            if not entry.late_in:  # The wait for the ID was canceled. A late writer stays listed until it has ended.
+                self.unregister()
         elif not transaction.must_propose:
             self.unregister(self._apply_temporary_rows, commits=True)
             return True

@@ -36,6 +36,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
+from journal.event import FIRST_ORDERED_ID
 from storage import optimizations
 from storage.catalog.objects import Table
 from storage.catalog.partitions import ancestors, has_columns_of, subtree, with_descendants
@@ -82,7 +83,7 @@ class TimeSliceExceeded(Exception):
 
 
 class MustWait(Exception):
-    """Raised when a statement may have to wait for sequence values or for the region's lock manager.
+    """Raised when a statement may have to wait for sequence values, a transaction ID or the region's lock manager.
 
     It therefore cannot run in one call. Nothing was done.
     """
@@ -96,6 +97,8 @@ class Runner:
         session: The session that owns the statements, needed to offload them to a forked worker.
         retry: Undoes attempts and waits for locks.
         state: The execution state that is reused by all statements that run in a single call.
+        tracks_writers: Whether a transaction takes an ID before it writes (`frontend.session.state.tracked_writers`).
+        checks_writes: Whether that is so, or the profile is strict. The hot path tests only this.
     """
 
     session: OffloadableSession
@@ -105,12 +108,27 @@ class Runner:
     retry: StatementRetry
     _throttle: Throttle
     state: ExecutionState = field(init=False)
+    tracks_writers: bool = False
+    checks_writes: bool = False
     # While the statement in `execute` is a query that calls routines, and none of them has run a plan that writes: the
     # number of locks that the transaction had before
     _query_lock_count: int | None = None
 
     def __post_init__(self) -> None:
         self.state = ExecutionState(self._block.reader(), (), self._context)
+
+    def set_tracking(self, tracks_writers: bool) -> None:
+        """Set whether a transaction must take an ID before it writes."""
+        self.tracks_writers = tracks_writers
+        self.checks_writes = tracks_writers or self._context.services.options.profile.is_strict
+
+    def identify_writer(self) -> None:
+        """Give the transaction an ID if its database tracks writers. This may wait, so it must run in a task."""
+        if self._lacks_id(transaction := self._block.current()):
+            transaction.assigned_id = self._context.transaction_id
+
+    def _lacks_id(self, transaction: Transaction) -> bool:
+        return self.tracks_writers and transaction.assigned_id < FIRST_ORDERED_ID
 
     # ── statements ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -328,8 +346,9 @@ class Runner:
         transaction = self._block.transaction or self._block.current()
         if self._block.draft is not None or transaction.buffer.write_only is not None:
             self._require_compatible(planned, transaction)
-        if planned.changes_shared and (transaction.read_only or transaction.is_strict):
+        if planned.changes_shared and (transaction.read_only or self.checks_writes):
             _require_writable(planned, transaction)
+            self.identify_writer()
         if transaction.schema_checks is not None:
             note_plan(self._context, transaction, planned)
         if planned.writes:  # Under READ COMMITTED, a relation that was only read may change.
@@ -423,8 +442,10 @@ class Runner:
         transaction = state.transaction
         if transaction.has_remote_locks and planned.writes:
             return self._write_under_leases(planned, state)
-        if planned.changes_shared and (transaction.read_only or transaction.is_strict):
+        if planned.changes_shared and (transaction.read_only or self.checks_writes):
             _require_writable(planned, transaction)
+            if self._lacks_id(transaction):
+                raise MustWait
         if transaction.schema_checks is not None:
             note_plan(self._context, transaction, planned)
         transaction.depend(planned.relations)
@@ -439,6 +460,8 @@ class Runner:
         assert locks is not None
         is_repeatable = not (planned.bound.volatile or planned.bound.calls_routines)
         if not (is_repeatable and locks.has_leases) or transaction.read_only or transaction.schema_checks is not None:
+            raise MustWait
+        if self._lacks_id(transaction):
             raise MustWait
         if planned.lease_skips:
             planned.lease_skips -= 1
@@ -505,8 +528,10 @@ class Runner:
         if transaction.has_remote_locks and planned.writes:  # A forked worker must not return to the message handlers.
             planned.tries = 0
             raise TimeSliceExceeded if self.session.replies.worker_side is None else MustRetry
-        if planned.changes_shared and (transaction.read_only or transaction.is_strict):
+        if planned.changes_shared and (transaction.read_only or self.checks_writes):
             _require_writable(planned, transaction)
+            if self._lacks_id(transaction):
+                raise TimeSliceExceeded if self.session.replies.worker_side is None else MustRetry
         meter = transaction.meter
         read, written = meter.read, meter.written
         try:

@@ -598,7 +598,7 @@ class TransactionBlock:
             self.move("end")
         if self.is_used or self.constraints.pending:
             self._close_locks()
-            self.commit.unregister()
+            self.commit.unregister(commits=committed)
             self.modes.reset()
             self.constraints.reset()
             self.savepoints.stack.clear()

@@ -34,9 +34,11 @@ from frontend.evaluation.system_information import (
 )
 from frontend.services.status_requests import ENDED
 from frontend.services.time_lookups import objection, unknown_time
+from frontend.services.transaction_registry import LOWEST_ID
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
 from frontend.session.state.open_transactions import local_status
+from frontend.session.state.tracked_writers import require_tracking, untracked_snapshot
 from frontend.session.system import node_statistics, pg_locks, webhook_functions
 from frontend.session.system.activity import RegionActivity, session_row
 from frontend.session.system.hba_views import mapping_rows, rule_rows
@@ -111,10 +113,43 @@ class SessionInformation:
         self._require_task()
         block = self._client.block
         transaction = block.current()
-        xmax, open_ids = self._open_transactions(block.settle(transaction.snapshot if snapshot is None else snapshot))
+        if not block.is_historical:
+            self._track_writers(snapshot)
+        settled = block.settle(transaction.snapshot if snapshot is None else snapshot)
+        xmax, open_ids, has_late_writers = self._open_transactions(settled)
         while xmax - 1 in open_ids:  # As in PostgreSQL, xmax follows the last transaction that has ended.
             open_ids.remove(xmax := xmax - 1)
-        return make_snapshot(min(open_ids, default=xmax), xmax, open_ids - {transaction.assigned_id})
+        xmin = LOWEST_ID if has_late_writers else min(open_ids, default=xmax)
+        return make_snapshot(xmin, xmax, open_ids - {transaction.assigned_id})
+
+    def track_writers(self) -> list[int]:
+        """Give the database's writers IDs. Return the 32-bit IDs of the open transactions of other regions."""
+        self._require_task()
+        self._start_tracking(False)
+        return self._distant_ids()
+
+    def _track_writers(self, snapshot: int | None) -> None:
+        """Give the database's writers IDs. If they had none, repeat the statement with a newer snapshot if possible."""
+        client, transaction = self._client, self._client.block.current()
+        is_current = snapshot in (None, transaction.snapshot) and client.portals.oldest_snapshot is None
+        may_retry = is_current and transaction.is_read_committed and not transaction.results_sent
+        if self._start_tracking(may_retry) and may_retry:
+            raise MustRetry
+
+    @runs_in_node
+    def _start_tracking(self, runs_again: bool) -> bool:
+        return require_tracking(self._client, runs_again=runs_again)
+
+    @runs_in_node
+    def _distant_ids(self) -> list[int]:
+        services = self._client.services
+        if not services.region.has_distant_nodes:
+            return []
+        # A transaction that is in both lists was open all the time, so its session is shown if it is in this region.
+        before = services.transactions.open_at(services.view.snapshot, self._written_log)
+        shown = {session.xid for node in self.activity() for session in node.sessions}
+        after = services.transactions.open_at(services.view.snapshot, self._written_log)
+        return sorted({txid & 0xFFFFFFFF for txid in before.keys() & after.keys()} - shown)
 
     def _require_task(self) -> None:
         """Raise `MustRetry` in a message handler, which cannot wait. A domain's CHECK can run there, even at Bind."""
@@ -122,10 +157,20 @@ class SessionInformation:
             raise MustRetry
 
     @runs_in_node
-    def _open_transactions(self, snapshot: int) -> tuple[int, set[int]]:
-        registry = self._client.services.transactions
+    def _open_transactions(self, snapshot: int) -> tuple[int, set[int], bool]:
+        """Return the next ID at a snapshot, the IDs of the open transactions, and whether some of them are late."""
+        client = self._client
+        registry, database, own = client.services.transactions, client.login.database, client.block.commit.registration
+        unlisted: set[int] = set()
+        if not registry.tracked_since(database, snapshot) and registry.complete_at.get(database) != snapshot:
+            # One ID stands for the unknown writers. A reader that waits for it must not pass those that are still open.
+            others = registry.late_at(database, client.view.snapshot) - {own.ticket if own else 0}
+            if others and not client.block.is_historical:
+                raise untracked_snapshot()
+            unlisted.add(LOWEST_ID)
         try:
-            return registry.next_id(snapshot, self._written_log), {*registry.open_at(snapshot, self._written_log)}
+            open_ids = unlisted | {*registry.open_at(snapshot, self._written_log)}
+            return registry.next_id(snapshot, self._written_log), open_ids, bool(registry.late_at(database, snapshot))
         except IndexError:
             raise SqlError("72000", "snapshot too old", detail="The journal no longer reaches back to it.") from None
 

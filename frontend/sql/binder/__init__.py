@@ -52,6 +52,7 @@ from frontend.sql.binder.operations import warn_of_geometric_fields
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.statement import Query, StatementBinding, Variables
 from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression, row_namespace
+from frontend.sql.binder.transaction_ids import check_transaction_ids
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
@@ -151,8 +152,9 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         plan = bind_merge(binding, statement)
     else:
         raise unsupported(type(statement).__name__.upper(), position=statement.position)
-    if binding.has_record_keys:
+    if binding.needs_plan_checks:
         warn_of_geometric_fields(binding, plan)
+        plan = check_transaction_ids(plan)
     return logical.BoundStatement(
         plan=plan,
         columns=tuple([_described(column, binding) for column in columns]),

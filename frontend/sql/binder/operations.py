@@ -165,7 +165,7 @@ def over_placeholders(
 
 def require_ordering(binding: StatementBinding, oid: int, position: int) -> None:
     """Raise 42883 if the type has no ordering operator."""
-    binding.has_record_keys |= oid in (oids.RECORD, oids.RECORDARRAY)
+    binding.needs_plan_checks |= oid in (oids.RECORD, oids.RECORDARRAY)
     has_bad_field = _has_field_in(binding, oid, UNORDERED)
     if not has_bad_field and (oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid)):
         return
@@ -219,7 +219,7 @@ def has_ordering(binding: StatementBinding, oid: int) -> bool:
 
 def require_equality(binding: StatementBinding, oid: int, position: int) -> None:
     """Raise 42883 if the type has no equality operator."""
-    binding.has_record_keys |= oid in (oids.RECORD, oids.RECORDARRAY)
+    binding.needs_plan_checks |= oid in (oids.RECORD, oids.RECORDARRAY)
     has_bad_field = _has_field_in(binding, oid, UNEQUAL)
     if not has_bad_field and (oid in (oids.RECORD, oids.UNKNOWN) or binding.types.is_row(oid)):
         return

@@ -17,6 +17,7 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import Derived, row_collations
 from frontend.sql.binder.statement import Query, reference
+from frontend.sql.binder.transaction_ids import ACTIVITY
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.required_privileges import RequiredPrivileges
@@ -307,6 +308,7 @@ class VirtualSource(Source):
 
     def build(self) -> logical.Plan:
         attributes = sorted(attribute for attribute in self._columns if attribute > 0)
+        self.query.binding.needs_plan_checks |= self.relation.name == ACTIVITY
         scan = logical.VirtualScan(
             columns=tuple([self._columns[attribute] for attribute in attributes]),
             relation=self.relation,
@@ -592,6 +594,7 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
     if isinstance(item.source, TableSource):
         if name == "ctid" and item.source.privileges is not None:
             item.source.require_row_keys(with_contents=True)
+        item.source.query.binding.needs_plan_checks |= name == "xmin"
         if name == "xmax" and item.source.written_xmax is not None:
             return replace(item.source.written_xmax, position=position)
         if item.source.yields(SYSTEM_COLUMNS[name][0]):

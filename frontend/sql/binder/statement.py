@@ -223,7 +223,7 @@ class StatementBinding:
         follows_path: The operators of extensions outside the search path are hidden, except in stored text. False for
             text that will be stored, because that does not record the schemas of operators.
         warns_of_path: The text is a new definition, and has had no warning yet that it does not follow the path.
-        has_record_keys: The statement sorts or groups by anonymous records.
+        needs_plan_checks: The statement sorts or groups by anonymous records, or reads xmin or pg_stat_activity.
         functions: The pg_proc OIDs of all functions that the statement calls.
         constraints: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns, and
             of the constraints that it names in ON CONFLICT. Keys used inside views are excluded.
@@ -242,7 +242,7 @@ class StatementBinding:
     """
 
     expands_views = True
-    follows_path = warns_of_path = has_record_keys = False
+    follows_path = warns_of_path = needs_plan_checks = False
     warnings: tuple[str, ...] = ()
 
     def __init__(

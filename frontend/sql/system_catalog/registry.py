@@ -22,6 +22,7 @@ from itertools import chain
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
@@ -141,6 +142,10 @@ class VirtualRelation(Struct, eq=False):
         rows = self._all_rows(context)
         shown = self._shown(context)
         return rows if shown is None else [seen for row in rows if (seen := shown(row)) is not None]
+
+    def with_first_rows(self, first: RowsFunction) -> VirtualRelation:
+        """Return a copy that lists the rows of `first`, and computes its own only afterward."""
+        return replace(self, _rows=lambda context: [*first(context), *self._all_rows(context)])
 
     def batches(self, context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
         """Return batches of rows, limited to what the statement requests in `reading`."""

@@ -33,6 +33,14 @@ def wait_until_ended(connection: Connection, txid: int) -> None:
         time.sleep(0.02)
 
 
+@pytest.fixture(scope="module")
+def boreal() -> Iterator[Server]:
+    """Yield a node whose writers take IDs, which those of the shared node must not."""
+    with Server() as server, server.connect() as connection:
+        connection.execute(f"SELECT {XMIN}")
+        yield server
+
+
 @pytest.fixture
 def reader(boreal: Server) -> Iterator[Connection]:
     with boreal.connect() as connection:

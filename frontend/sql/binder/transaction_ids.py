@@ -1,0 +1,162 @@
+"""Checks what a statement does with a table's `xmin` and with `pg_stat_activity.backend_xid`.
+
+A committed row's `xmin` comes from its commit timestamp, and wraps around every 72 minutes. It tells versions apart,
+but has no order and is no transaction's ID, so the statements that rely on either are refused. `backend_xid` is an ID,
+but a late one can be out of order (`frontend.session.state.tracked_writers`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence, Set
+from typing import TYPE_CHECKING, Any
+
+from frontend.builtin.registry import SNAPSHOT_FUNCTIONS, TRANSACTION_FUNCTIONS
+from frontend.errors import SqlError
+from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
+from frontend.sql.plan.walk import expressions_of, find, references, rewrite_plans, walk
+from frontend.types import oids
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+
+ACTIVITY = "pg_stat_activity"
+
+_ORDERINGS = ("<", "<=", ">", ">=")
+_NUMBERS = (oids.INT4, oids.INT8, oids.NUMERIC, oids.FLOAT8, oids.OID, oids.XID8)
+_ID_FUNCTIONS = (
+    "age(xid)", "pg_xact_status(", "txid_status(", "pg_visible_in_snapshot(", "txid_visible_in_snapshot(",
+)  # fmt: skip
+
+
+def check_transaction_ids(plan: logical.Plan) -> logical.Plan:
+    """Return the plan, whose scans of pg_stat_activity give writers an ID if it asks for `backend_xid`.
+
+    Raises:
+        SqlError: 0A000 if the statement takes `xmin` for a transaction ID, or relies on the order of `backend_xid`.
+    """
+    versions = {
+        column.id
+        for scan in find(plan, (logical.Scan, logical.PartitionedScan))
+        for column, attribute in zip(scan.columns, scan.attributes, strict=False)
+        if attribute == logical.XMIN
+    }
+    if versions:
+        _check_versions(plan, _derived_columns(plan, versions))
+
+    scans = [scan for scan in find(plan, logical.VirtualScan) if scan.relation.name == ACTIVITY]
+    found = {column.id for scan in scans for column in scan.columns if column.name == "backend_xid"}
+    if not found:
+        return plan
+    derived = _derived_columns(plan, found)
+    for one, other in _compared(plan, _ORDERINGS):
+        if _is_derived(one, derived) and find(other, (logical.ColumnRef, logical.Call)) and _has_ids(other):
+            hint = "Compare the ID with pg_snapshot_xmin(pg_current_snapshot())."
+            raise SqlError("0A000", "comparing the order of backend_xid and another ID is not supported", hint=hint)
+
+    # A glance at the view with `SELECT *` must not make the database's writers slower.
+    used = [each for node in find(plan, logical.Plan) for each in expressions_of(node)]
+    is_tested = any(not isinstance(each, logical.ColumnRef) and references(each) & derived for each in used)
+    if not is_tested and all(len(scan.columns) == len(scan.relation.columns) for scan in scans):
+        return plan
+    return rewrite_plans(plan, _with_all_writers, subqueries=True)
+
+
+def _with_all_writers(node: logical.Plan) -> logical.Plan:
+    if not isinstance(node, logical.VirtualScan) or node.relation.name != ACTIVITY:
+        return node
+    names = [name for name, _, _ in node.relation.columns]
+
+    def distant_rows(context: Context) -> Iterator[tuple[Any, ...]]:
+        catalog = context.catalog
+        known = {"datid": catalog.database_oid, "datname": catalog.database.name, "backend_type": "remote transaction"}
+        for xid in context.system.track_writers():
+            yield tuple(map((known | {"backend_xid": xid}).get, names))
+
+    return replace(node, relation=node.relation.with_first_rows(distant_rows))
+
+
+def _check_versions(plan: logical.Plan, derived: Set[int]) -> None:
+    ordered = [one for one, _ in _compared(plan, _ORDERINGS)] + [key.expression for key in find(plan, logical.SortKey)]
+    mixed = [one for one, other in _compared(plan, ("=", "<>")) if _has_stored_id(other)]
+    for call in find(plan, (logical.Call, logical.AggregateCall, logical.WindowCall)):
+        if call.signature in SNAPSHOT_FUNCTIONS:
+            raise _refusal("using xmin together with a snapshot function")
+        if call.signature.startswith(("min(", "max(")):
+            ordered += call.arguments
+        elif call.signature.startswith(_ID_FUNCTIONS):
+            mixed += call.arguments
+    if any(_is_derived(each, derived) for each in mixed):
+        raise _refusal("using xmin as a transaction ID")
+    if any(each.type in _NUMBERS and _is_derived(each, derived) for each in ordered):
+        raise _refusal("ordering rows by xmin")
+
+
+def _refusal(what: str) -> SqlError:
+    return SqlError(
+        "0A000",
+        f"{what} is not supported",
+        detail="xmin identifies a version of a row, but not the transaction that wrote it.",
+        hint="Store pg_current_xact_id() in a column of type xid8, or follow changes with logical replication.",
+    )
+
+
+def _compared(plan: logical.Plan, operators: Sequence[str]) -> Iterator[tuple[logical.Expression, logical.Expression]]:
+    """Yield the operands of the comparisons with these operators, in both orders."""
+    for node in find(plan, (logical.Call, logical.RowComparison)):
+        if node.operator in operators:
+            pairs = [node.arguments] if isinstance(node, logical.Call) else zip(node.left, node.right, strict=True)
+            for pair in pairs:
+                yield pair[0], pair[-1]
+                yield pair[-1], pair[0]
+
+
+def _has_ids(expression: logical.Expression) -> bool:
+    return any(each.type in (oids.XID, oids.XID8, oids.INT8) for each in find(expression, logical.Expression))
+
+
+def _has_stored_id(expression: logical.Expression) -> bool:
+    """Check for an xid8 other than the transaction's own, which does equal the xmin of the rows that it has written."""
+    ids = [each for each in find(expression, (logical.ColumnRef, logical.Call)) if each.type == oids.XID8]
+    return any(getattr(each, "signature", "") not in TRANSACTION_FUNCTIONS for each in ids)
+
+
+def _is_derived(value: object, derived: Set[int]) -> bool:
+    """Check whether an expression or an aggregate computes its value, other than by a test, from these columns."""
+    if isinstance(value, logical.ColumnRef):
+        return value.id in derived
+    if isinstance(value, logical.ScalarSubquery):
+        return value.plan.columns[0].id in derived
+    if getattr(value, "type", 0) == oids.BOOL or getattr(value, "signature", "").startswith(("count(", "length(")):
+        return False
+    return any(_is_derived(each, derived) for each in expressions_of(value))
+
+
+def _derived_columns(plan: logical.Plan, sources: Set[int]) -> set[int]:
+    """Return these column IDs, and those of all columns that are computed from them."""
+    ctes = {cte.id: cte.plan for cte in find(plan, logical.CteDefinition)}
+    edges = [edge for node in walk(plan) for edge in _definitions(node, ctes)]
+    derived = set(sources)
+    while new := {column.id for column, value in edges if column.id not in derived and _is_derived(value, derived)}:
+        derived |= new
+    return derived
+
+
+def _definitions(node: object, ctes: dict[int, logical.Plan]) -> Iterator[tuple[logical.Column, object]]:
+    """Yield each column that a plan node computes, with its expression or call."""
+    if isinstance(node, logical.Project | logical.ProjectSet):
+        yield from zip(node.columns, node.expressions, strict=True)
+    elif isinstance(node, logical.Aggregate):
+        yield from zip(node.columns, (*node.keys, *node.aggregates), strict=False)
+    elif isinstance(node, logical.Window):
+        yield from zip(reversed(node.columns), reversed(node.calls), strict=False)
+    elif isinstance(node, logical.SetOperation):
+        for arm in (node.left, node.right):
+            yield from zip(node.columns, map(_reference, arm.columns), strict=False)
+    elif isinstance(node, logical.CteScan) and node.cte in ctes:
+        read = [ctes[node.cte].columns[position] for position in node.positions]
+        yield from zip(node.columns, map(_reference, read), strict=False)
+
+
+def _reference(column: logical.Column) -> logical.ColumnRef:
+    return logical.ColumnRef(type=column.type, id=column.id)
