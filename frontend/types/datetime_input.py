@@ -185,16 +185,16 @@ def _microseconds_of(fraction: str) -> int:
 
 
 def parse_clock(field: str) -> int:
-    """Parse hh:mm[:ss[.f]] or mm:ss.f into microseconds. The hours are not limited to 24."""
-    match = re.match(r"(\d+):(\d+)(?:\.(\d*)|:(\d+)(?:\.(\d*))?|:)?\Z", field)
-    if match is None or field.endswith(":"):
+    """Parse hh:mm[:ss[.f]] or mm:ss.f into microseconds. The hours are not limited to 24. An empty part is 0."""
+    match = re.match(r"(\d+):(\d*)(?:\.(\d*)|:(\d*)(?:\.(\d*))?)?\Z", field)
+    if match is None:
         raise _FormatError
     first, second, short_fraction, third, fraction = match.groups()
     if short_fraction is not None:
-        hour, minute, seconds = 0, int(first), int(second)
+        hour, minute, seconds = 0, int(first), int(second or 0)
         microseconds = _microseconds_of(short_fraction)
     else:
-        hour, minute, seconds = int(first), int(second), int(third or 0)
+        hour, minute, seconds = int(first), int(second or 0), int(third or 0)
         microseconds = _microseconds_of(fraction or "")
     if minute > 59 or seconds > 60:
         raise _RangeError(False)

@@ -257,14 +257,14 @@ def _designated_number(text: str) -> tuple[int, float]:
 
 
 def _clock(field: str, fields_range: int) -> int:
-    match = re.match(r"(\d+):(\d+)(?::(\d+))?(?:\.(\d*))?\Z", field)
+    match = re.match(r"(\d+):(\d*)(?::(\d*))?(?:\.(\d*))?\Z", field)
     if match is None:
         raise _FormatError
     first, second, third, fraction = match.groups()
     if third is None and (fraction is not None or fields_range == (MINUTE | SECOND)):
-        hour, minute, seconds = 0, int(first), int(second)
+        hour, minute, seconds = 0, int(first), int(second or 0)
     else:
-        hour, minute, seconds = int(first), int(second), int(third or 0)
+        hour, minute, seconds = int(first), int(second or 0), int(third or 0)
     if minute > 59 or seconds > 60:
         raise _RangeError
     microseconds = round(float("0." + fraction) * MICROSECONDS_PER_SECOND) if fraction else 0

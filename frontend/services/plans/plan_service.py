@@ -74,6 +74,8 @@ PLAN_SETTINGS = (
     STATEMENT_AUTHOR, "restrict_nonsystem_relation_kind", "plpgsql.variable_conflict", "standard_conforming_strings",
 )  # fmt: skip
 """The settings that plans and compiled routines depend on."""
+_DATE_SETTINGS_COUNT = 3
+"""This many of the first `PLAN_SETTINGS` only decide how literals are read."""
 
 
 class Environment(NamedTuple):
@@ -118,6 +120,7 @@ class PlanService:
         # Compiled routines, and their call sites
         self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX, plan_bytes_max)
         self._scopes: BoundedCache[Any, int] = BoundedCache(10_000)
+        self._environments_by_scope: BoundedCache[Hashable, Environment] = BoundedCache(10_000)
         # The scopes that outlast DDL, by `Statistics.erasure_count` and environment
         self.environments: BoundedCache[tuple[int, Environment], int] = BoundedCache(10_000)
         self._scope_numbers = count(1)
@@ -183,12 +186,23 @@ class PlanService:
         is_past = is_historical or catalog.version != authority_version
         past = is_past and (is_historical, session_role, settings.get("search_path"))  # It may name a newer schema.
         scope = self._scope_number((catalog.version, authority_version, self.statistics.version, past, environment))
+        if not is_past and self._environments_by_scope.get(scope) is None:
+            self._environments_by_scope.put(scope, environment)
         if is_past or not ENABLED.plan_dependencies:
             return scope, scope
         key = self.statistics.erasure_count, environment
         if (lasting := self.environments.get(key)) is None:
             self.environments.put(key, lasting := next(self._scope_numbers))
         return scope, lasting
+
+    def is_still_valid(self, context: PlanningContext, planned: PlannedStatement, earlier_scope: Hashable) -> bool:
+        """Check whether a prepared statement can keep its plan, which does not depend on TimeZone or a date style."""
+        scope, environments = context.scope(), self._environments_by_scope
+        before, now = environments.get(earlier_scope), environments.get(scope)
+        if before is None or now is None or (before == now and not ENABLED.plan_dependencies):
+            return False
+        dates, others = before.settings[:_DATE_SETTINGS_COUNT], now.settings[_DATE_SETTINGS_COUNT:]
+        return now._replace(settings=dates + others) == before and planned.is_valid(context, scope, self.statistics)
 
     def _scope_number(self, key: object) -> int:
         found = self._scopes.get(key)

@@ -270,7 +270,7 @@ class ReplayingSession(Session):
         """Discard the block's work and run its finished statements again. `may_replay` must be true.
 
         Raises:
-            SqlError: `conflict` if a result differs or a lock is lost; a deadlock, timeout or cancellation during the replay.
+            SqlError: `conflict` if a result differs or a lock is lost; a deadlock, timeout or cancellation.
         """
         locks, journal = self.block.cross_region_locks, self.services.backend.journal
         assert locks is not None

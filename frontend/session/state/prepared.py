@@ -244,17 +244,28 @@ class Statements:
         if isinstance(node, PLANNABLE):
             before = statement.planned
             types = statement.parameters or statement.declared
-            planned = self._plan_node(statement, node, types)
             if before is not None:
-                require_same_columns(before.columns, planned.columns)
-            elif (known := statement.described_columns) and known != [(c.type, c.name) for c in planned.columns]:
-                raise SqlError("0A000", "cached plan must not change result type", routine=_REVALIDATION)
+                planned = self._plan_again(statement, before, node, types)
+            else:
+                planned = self._plan_node(statement, node, types)
+                if (known := statement.described_columns) and known != [(c.type, c.name) for c in planned.columns]:
+                    raise SqlError("0A000", "cached plan must not change result type", routine=_REVALIDATION)
             statement.planned = planned
             statement.parameters = planned.parameters
         else:
             statement.parameters = self._command_parameters(statement)
         statement.validity = scope
         return statement.planned
+
+    def _plan_again(
+        self, statement: PreparedStatement, before: PlannedStatement, node: ast.Statement, types: Sequence[int]
+    ) -> PlannedStatement:
+        """Return the plan for a new scope. As in PostgreSQL, the literals are read again only if it is invalid."""
+        if self._planner.is_still_valid(self._context, before, statement.validity):
+            return before
+        planned = self._plan_node(statement, node, types)
+        require_same_columns(before.columns, planned.columns)
+        return planned
 
     def _plan_node(self, statement: PreparedStatement, node: ast.Statement, types: Sequence[int]) -> PlannedStatement:
         if statement.from_sql:  # Its text is the client's whole message, which does not identify it in the plan cache.

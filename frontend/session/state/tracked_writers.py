@@ -140,7 +140,9 @@ def _track_everywhere(client: Client, done: Callable[[Verdict], None], *, runs_a
     _track_here(services, database, ask_others, client if runs_again else None)
 
 
-def _track_here(services: Services, database: int, done: Callable[[bool], object], undone: Client | None = None) -> None:
+def _track_here(
+    services: Services, database: int, done: Callable[[bool], object], undone: Client | None = None
+) -> None:
     """Make this process's writers in a database take IDs. Call `done` with whether all open ones have got theirs.
 
     Args:

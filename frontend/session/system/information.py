@@ -132,13 +132,18 @@ class SessionInformation:
         """Give the database's writers IDs. If they had none, repeat the statement with a newer snapshot if possible."""
         client, transaction = self._client, self._client.block.current()
         is_current = snapshot in (None, transaction.snapshot) and client.portals.oldest_snapshot is None
-        may_retry = is_current and transaction.is_read_committed and not transaction.results_sent
+        is_movable = transaction.is_read_committed or not client.block.has_several
+        may_retry = is_current and is_movable and not transaction.results_sent
         if self._start_tracking(may_retry) and may_retry:
             raise MustRetry
 
     @runs_in_node
     def _start_tracking(self, runs_again: bool) -> bool:
-        return require_tracking(self._client, runs_again=runs_again)
+        block = self._client.block
+        has_started = require_tracking(self._client, runs_again=runs_again)
+        if has_started and runs_again and not block.current().is_read_committed:
+            block.reset_snapshot()  # The statement is the transaction's only one, and is about to be undone.
+        return has_started
 
     @runs_in_node
     def _distant_ids(self) -> list[int]:

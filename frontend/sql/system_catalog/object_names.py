@@ -18,12 +18,14 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.types import Types
+from frontend.sql.parser.statements import parse_type
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import relation_text, type_text
 from frontend.sql.system_catalog.routines import find_proc
+from frontend.types.arrays import VECTOR_ELEMENTS
 from frontend.types.collations import collation_by_oid, require_collation, written_collation
 from frontend.types.reg_types import set_name_resolver
-from frontend.types.registry import format_type, is_known_type, type_by_name
+from frontend.types.registry import format_type, is_known_type
 from storage.catalog.objects import CompositeType, Relation, Role, Schema
 from storage.encoding.ascii_case import lower_ascii
 
@@ -181,29 +183,27 @@ def _system_types() -> dict[int, str]:
 
 
 def type_from_text(text: str, context: Context) -> int:
-    """Return the OID of the type with this SQL or internal name. Raise 42704 if there is none."""
-    name = text.strip()
-    base = name.split("(", 1)[0].strip() if name.endswith(")") else name
-    bare = base.removeprefix("pg_catalog.")
-    try:
-        return type_by_name(bare).oid
-    except SqlError:
-        pass
-    is_array = bare.endswith("[]")
-    parts = split_name(bare[:-2] if is_array else bare)
-    types = Types(context.catalog)
-    oid = types.lookup(parts, context.search_path)
-    if oid is not None:
-        return types.array(oid) if is_array else oid
-    *schemas, builtin = split_name(bare)
-    schema = parts[-2] if len(parts) > 1 else "pg_catalog"
+    """Return the OID of the type that this text names in a cast. Raise 42704 if there is none, or 42601."""
+    if not text.strip() or (node := parse_type(text)).setof:
+        raise SqlError("42601", f'invalid type name "{text}"')
+    types, (*schemas, name) = Types(context.catalog), node.names
+    if (oid := types.lookup(node.names, context.search_path)) is not None:
+        types.modifier(oid, node)  # It may be invalid.
+        is_array = bool(types.element(oid)) and types.fact(oid).length == -1 and oid not in VECTOR_ELEMENTS
+        if not node.dimensions or is_array:
+            return oid
+        if array := types.array(oid):
+            return array
+
+    schema = schemas[-1] if schemas else "pg_catalog"
     if schema not in registry.SYSTEM_SCHEMAS and context.catalog.schema(schema) is None:
         raise SqlError("3F000", f'schema "{schema}" does not exist')
+    wanted = f"_{name}" if node.dimensions else name
     for oid, known in _system_types().items():
-        if known == builtin and (not schemas or schemas[-1] == "pg_catalog"):
+        if known == wanted and schema == "pg_catalog":
             return oid
-    refuse_missing(context.catalog, "type", builtin)
-    raise SqlError("42704", f'type "{text}" does not exist')
+    refuse_missing(context.catalog, "type", name)
+    raise SqlError("42704", f'type "{".".join(node.names)}{"[]" * bool(node.dimensions)}" does not exist')
 
 
 # ── functions and operators ─────────────────────────────────────────────────────────────────────────────────────────

@@ -1,4 +1,5 @@
 -- The types pg_snapshot and txid_snapshot, and what one session can tell about its own ID.
+-- pg_current_snapshot() would give all later writers of the shared node an ID, so test_tracked_writers.py has it.
 SELECT '40:40:'::pg_snapshot, '40:50:40,44,44,49,'::pg_snapshot, ' 040:+50: 41'::txid_snapshot;
 SELECT v, pg_input_is_valid(v, 'pg_snapshot') FROM unnest(ARRAY['', '5', '5:6', '0:6:', '7:6:', '5:9:4', '5:9:9', '5:9:7,6', '5:9:,', '5:9:6 ', '5:9:6,,7', '5:9:6:', '4294967296:4294967299:', '5:99999999999999999999999:']) v;
 SELECT 'x'::txid_snapshot;
@@ -14,10 +15,9 @@ CREATE INDEX ON ticks (t);
 CREATE DOMAIN tick AS pg_snapshot;
 SELECT '3:5:4'::tick;
 BEGIN;
-SELECT pg_current_snapshot() IS NULL, pg_current_xact_id_if_assigned();
+SELECT pg_current_xact_id_if_assigned();
 INSERT INTO ticks (n) VALUES (4);
 SELECT n FROM ticks WHERE xmin = pg_current_xact_id()::xid;
-SELECT pg_snapshot_xmin(s) <= pg_current_xact_id(), pg_current_xact_id() IN (SELECT pg_snapshot_xip(s)) FROM pg_current_snapshot() s;
 COMMIT;
 DROP TABLE ticks;
 DROP DOMAIN tick;

@@ -107,7 +107,7 @@ def test_only_readers_of_ids_make_writers_pay(pair: Pair) -> None:
         pair.writer.execute("INSERT INTO cp DEFAULT VALUES")
         return int(value(pair.reader, position) - before)
 
-    pair.reader.execute("SELECT * FROM pg_stat_activity; SELECT txid_current()")
+    pair.reader.execute(f"{INSERT}; SELECT * FROM pg_stat_activity; SELECT txid_current()")
     assert min(events_per_write() for _ in range(5)) == 1
     pair.writer.execute(f"BEGIN; {INSERT}")
     assert value(pair.reader, WRITERS) == 1
@@ -130,6 +130,19 @@ def test_a_fixed_snapshot_does_not_pass_a_writer_that_has_committed_since(pair: 
     pair.reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
     pair.writer.execute("COMMIT")
     assert value(pair.reader, POLL) is None
+
+
+def test_a_single_statement_gets_a_newer_snapshot_at_any_isolation_level(pair: Pair) -> None:
+    pair.reader.execute("SET default_transaction_isolation = 'repeatable read'")
+    check_waiting_reader(*pair)
+
+
+def test_a_snapshot_does_not_list_its_own_transaction(pair: Pair) -> None:
+    pair.reader.execute("BEGIN")
+    assert value(pair.reader, "SELECT pg_current_snapshot() IS NOT NULL AND pg_current_xact_id_if_assigned() IS NULL")
+    pair.reader.execute(INSERT)
+    assert value(pair.reader, f"SELECT {XMIN} <= pg_current_xact_id()")
+    assert value(pair.reader, XIP) == []
 
 
 def test_xmin_is_no_transaction_id(pair: Pair) -> None:

@@ -314,6 +314,13 @@ def calls() -> Iterator[str]:
     yield from itertools.chain.from_iterable(INSTEAD.values())
 
 
+@pytest.fixture(scope="module")
+def boreal() -> Iterator[Node]:
+    """Yield a node of this module's own, because the snapshot functions give all later writers an ID."""
+    with Node() as node:
+        yield node
+
+
 class Server:
     """A connection to one of the two servers, with the `SETUP` objects created."""
 
