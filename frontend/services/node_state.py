@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -87,7 +87,7 @@ class NodeOptions:
     usage_directory: Path | None = None
     statistics_directory: Path | None = None
     extension_directory: Path | None = None
-    facts: Mapping[str, str] = field(default_factory=dict)
+    facts: dict[str, str] = field(default_factory=dict)
     plan_bytes_max: int = PLAN_BYTES_MAX
     analytics_bytes_max: int = 0
     vector_index_bytes_max: int = 0

@@ -140,7 +140,7 @@ def test_a_writer_that_the_first_reader_cannot_reach_does_not_commit(cluster: Lo
     leader = lead(cluster)
     [other] = set(full_nodes(cluster)) - {leader}
     with connect(cluster, leader) as reader, connect(cluster, other) as writer:
-        writer.execute("BEGIN; INSERT INTO outbox VALUES ('1', 1)")
+        writer.execute("BEGIN; INSERT INTO outbox VALUES ('1', 1); SAVEPOINT prevents_replay")
         checkpoint = value(reader, "SELECT pg_current_xact_id()")
         cluster.pause(other)
         assert value(reader, f"SELECT {XMIN} > '{checkpoint}'")

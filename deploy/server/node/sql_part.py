@@ -329,6 +329,8 @@ class SqlPart(ABC):
                 self.port = await self.listener.start(
                     config.ports.pg_host, config.ports.pg_port, shared=config.ports.pg_port_shared
                 )
+        if not self.context.hosted_as:
+            self.services.options.facts["port"] = str(self.port)
         return await self._listen_locally(self.listener) or config.ports.pg_host
 
     async def _join_region(self) -> None:

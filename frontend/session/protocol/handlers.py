@@ -118,6 +118,8 @@ class Session(Client):
         self._batches: BoundedCache[bytes, PreparedBatch] = BoundedCache(BATCHES_MAX)
         self._prepared = self.statements.by_name
         settings = self.settings
+        if connection.startup.server_port:  # A hosted cluster has no port of its own, and so no such fact.
+            settings.live["port"] = partial(str, connection.startup.server_port)
         settings.live.update({name: partial(str, value) for name, value in services.options.facts.items()})
         if "log_lock_waits" in settings.live:  # The node's value is only the default.
             settings.set_base("log_lock_waits", settings.live.pop("log_lock_waits")())

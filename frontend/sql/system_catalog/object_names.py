@@ -184,6 +184,14 @@ def _system_types() -> dict[int, str]:
 
 def type_from_text(text: str, context: Context) -> int:
     """Return the OID of the type that this text names in a cast. Raise 42704 if there is none, or 42601."""
+    try:
+        return _find_type(text, context)
+    except SqlError as error:
+        error.position = None  # It is one in `text`, not in the statement.
+        raise
+
+
+def _find_type(text: str, context: Context) -> int:
     if not text.strip() or (node := parse_type(text)).setof:
         raise SqlError("42601", f'invalid type name "{text}"')
     types, (*schemas, name) = Types(context.catalog), node.names

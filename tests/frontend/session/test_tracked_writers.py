@@ -10,11 +10,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from itertools import count
 from typing import Any, NamedTuple
+from unittest.mock import Mock
 
 import psycopg
 import pytest
 from psycopg import errors
 
+from frontend.session.state.tracked_writers import IDLE_US, KEPT_POLLS, poll_tracked_writers
 from tests.server import Server
 
 Connection = psycopg.Connection[Any]
@@ -143,6 +145,24 @@ def test_a_snapshot_does_not_list_its_own_transaction(pair: Pair) -> None:
     pair.reader.execute(INSERT)
     assert value(pair.reader, f"SELECT {XMIN} <= pg_current_xact_id()")
     assert value(pair.reader, XIP) == []
+
+
+def test_tracking_ends_after_the_last_reader() -> None:
+    registry, session = Mock(tracking_polls={}, complete_at={}), Mock()
+    services = Mock(transactions=registry, sessions=Mock(open={session}), view=Mock(snapshot=IDLE_US + 2))
+    session.login.database, session.block.commit.registration = 5, None
+    registry.tracked_databases.return_value, registry.tracked_since.return_value = [5], 1
+    poll_tracked_writers(services)
+    [(_, written, _)] = services.backend.journal.propose.call_args.args[0].writes
+    assert written == b""
+
+    # The process goes on for a while, because a reader may have asked it to just before the row was deleted.
+    registry.tracked_databases.return_value = []
+    for _ in range(KEPT_POLLS):
+        poll_tracked_writers(services)
+    session.runner.set_tracking.assert_called_with(True)
+    poll_tracked_writers(services)
+    session.runner.set_tracking.assert_called_with(False)
 
 
 def test_xmin_is_no_transaction_id(pair: Pair) -> None:

@@ -16,15 +16,19 @@ import ssl
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 from urllib.parse import urlsplit
 
+import asyncpg
 import psycopg
 import pytest
+import sqlalchemy
 from msgspec.structs import replace
+from psycopg.conninfo import make_conninfo
 
 from deploy.control.fleet.registry import Registry
 from deploy.control.service import model
@@ -36,8 +40,12 @@ from deploy.control.service.router import ClientConnection, Router
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.certificates import ensure_local_tls
 from deploy.server.data_directory import holder
+from deploy.tools.cli.sql_client import Client
+from deploy.tools.cli.target import from_parameters, parse_url
+from frontend.errors import SqlError
 from frontend.http.sql_request import startup_messages
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey
+from frontend.wire.tls import load_server_tls
 from tests.deploy.control.fleet.fleets import boreal, until
 from tests.deploy.control.service.aws import Service, cluster_command, denying, fetch
 
@@ -60,6 +68,7 @@ def test_every_way_in_uses_scram_and_obeys_the_policy(service: Service) -> None:
     ways = [{"sslmode": "disable"}, bound, {"sslsni": 0, **bound}, {"host": made["regions"][0]["endpoint"], **bound}]
     asked = "SELECT system_user, current_setting('boreal.profile'), host(inet_server_addr()), inet_server_port()"
     for way in ways:
+        assert query(url, "SELECT current_setting('port')::int", **way) == [(service.addresses.pg_port,)]
         expected = "scram-sha-256:postgres", "postgres", "127.0.0.1", service.addresses.pg_port
         assert query(url, asked, **way) == [expected]
     query(url, "CREATE ROLE app LOGIN PASSWORD 'secret'")
@@ -84,6 +93,64 @@ def test_only_loopback_may_omit_tls(address: str, is_admitted: bool) -> None:
         client.sendall(startup_messages({"user": f"postgres.{'a' * 26}"}, "")[0])
         asyncio.run(route())
         assert (nodes.offer.called, b"SSL is mandatory" in client.recv(1000)) == (is_admitted, not is_admitted)
+
+
+@pytest.mark.parametrize("way", ["endpoint", "option", "user"])
+def test_a_host_without_a_quorum_refuses_every_way_in(tmp_path: Path, way: str) -> None:
+    identifier, files = "a" * 26, ensure_local_tls(tmp_path, [HOST])
+    no_quorum = SqlError("57P03", "no quorum")
+    nodes = Mock(refusal=lambda name: no_quorum if name == identifier else SqlError("08004", "no such cluster"))
+    nodes.offer.return_value, nodes.hand_over.side_effect = False, SqlError("08004", "no such cluster")
+    tls = load_server_tls(str(files.certificate_file), str(files.key_file))
+    login = {
+        "endpoint": {"host": f"{identifier}.dsql.east.x.test"},
+        "option": {"options": f"-c amzn-cluster-id={identifier}"},
+        "user": {"user": f"postgres.{identifier}"},
+    }[way]
+
+    async def log_in(server: socket.socket) -> None:
+        router = Router(ServiceSettings(), nodes, Mock(for_name=lambda _: tls))
+        routing = asyncio.create_task(router.run([server]))
+        address = f"hostaddr=127.0.0.1 port={server.getsockname()[1]} sslmode=require"
+        with pytest.raises(psycopg.OperationalError, match="no quorum"):
+            await psycopg.AsyncConnection.connect(make_conninfo(address, **login))
+        routing.cancel()
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.setblocking(False)
+        asyncio.run(log_in(server))
+
+
+def test_the_drivers_accept_the_timeouts_of_a_url(service: Service, tmp_path: Path) -> None:
+    public = operations_on(pair(profile="dsql"), tmp_path, pg_host="192.0.2.1")
+    printed = asyncio.run(public.call(model.GetClusterUrl(A), Caller(KEY, "192.0.2.2", "east")))
+    [timeouts] = {printed[form].partition("sslmode=require")[2] for form in ("url", "singleHostUrl")}
+    assert "tcpKeepAlive=true" in printed["jdbcUrl"]
+    login = cluster_command(service.directory, "create", "timeouts").partition("?")[0]
+    url = f"{login.replace(HOST, '127.0.0.1')}?sslmode=require{timeouts}"
+
+    def limits_of(descriptor: int) -> tuple[int, ...]:
+        with socket.socket(fileno=os.dup(descriptor)) as own:
+            options = socket.TCP_USER_TIMEOUT, socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL
+            return tuple(own.getsockopt(socket.IPPROTO_TCP, option) for option in options)
+
+    with psycopg.connect(url) as session:
+        assert limits_of(session.fileno()) == (10_000, 5, 1)
+    with closing(Client(from_parameters(parse_url(url)))) as client:
+        assert limits_of(client.stream.fileno()) == (10_000, 5, 1)
+    for driver in ("psycopg", "psycopg2"):
+        engine = sqlalchemy.create_engine(url.replace("://", f"+{driver}://"), poolclass=sqlalchemy.NullPool)
+        with engine.connect() as connection:
+            assert connection.scalar(sqlalchemy.text("SELECT 1")) == 1
+
+    async def server_timeout() -> str:
+        connection = await asyncpg.connect(url)
+        try:
+            return str(await connection.fetchval("SHOW tcp_user_timeout"))
+        finally:
+            await connection.close()
+
+    assert asyncio.run(server_timeout()) == "0"
 
 
 def test_a_password_belongs_to_one_cluster_and_is_not_stored(service: Service) -> None:
