@@ -176,6 +176,25 @@ def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
     fleet.settle()
 
 
+@pytest.mark.release
+def test_a_region_that_is_cut_off_refuses_logins_by_endpoint(fleet: Fleet) -> None:
+    first, _ = fleet.pair()
+    fleet.run(0, first, "CREATE TABLE t (id int)")
+
+    def is_refused() -> bool:
+        try:
+            fleet.connect(0, first).close()
+        except psycopg.OperationalError as error:
+            return "cannot reach a quorum" in str(error)
+        return False
+
+    fleet.faults.partition([0])
+    until(is_refused)
+    fleet.faults.heal()
+    fleet.settle()
+    assert fleet.run(0, first, "TABLE t") == []
+
+
 def test_a_relayed_session_outlives_the_restart_of_its_regions_only_node(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "CREATE TABLE t (id int)")
