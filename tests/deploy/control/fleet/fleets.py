@@ -262,3 +262,7 @@ class Fleet:
                     return cursor.fetchall() if cursor.description else []
             except (psycopg.errors.CannotConnectNow, psycopg.errors.SerializationFailure):
                 time.sleep(0.2)
+            except psycopg.OperationalError as error:  # The error of a login has no SQLSTATE.
+                if "cannot reach a quorum of the cluster" not in str(error):
+                    raise
+                time.sleep(0.2)
