@@ -26,16 +26,18 @@ from deploy.server.backup import scrub
 from deploy.server.backup.archive import ArchiveState, open_archive
 from deploy.server.backup.checks import record_damage
 from deploy.server.backup.create import KEEP_SHARE, LISTINGS_MAX, RELIST_SECONDS, BackupWriter, read_mark
-from deploy.server.backup.encryption import EncryptingTarget
+from deploy.server.backup.encryption import KEYS, EncryptingTarget
 from deploy.server.backup.listing import EVENTS, Segment, chain_to, lost_events, read_listing, superfluous
 from deploy.server.backup.manifests import is_base_intact
 from deploy.server.backup.planning import RestorePoint, plan
 from deploy.server.backup.prune import expire
 from deploy.server.backup.status_file import DAY_SECONDS, recorded_address, without_secrets, write_record
+from deploy.server.backup.target import OtherHistory, Removed
 from deploy.server.backup.threads import PacedThread, finish
 from deploy.server.config import Config
 from deploy.server.data.scrub import Pass, Place
 from deploy.server.keys.directory import kms_key_of
+from deploy.server.keys.kms import KeyInaccessible
 from journal.errors import BorealError, CorruptData
 from journal.process_time import expiry_time, trusted_time
 
@@ -294,6 +296,7 @@ class Archiver:
     def _has_tables(self, target: EncryptingTarget) -> bool:
         listing = read_listing(target.items(""), target.damaged)
         base, segments, _ = plan(listing, RestorePoint(), is_recent=True, is_witness=False)
+        target.with_kms_keys()  # a wrapped key has no checksum, and nothing can be read without it
         # The newest segments come first, because they are merged soonest.
         return _are_intact(target, segments[::-1]) and (base is None or is_base_intact(target, base))
 
@@ -306,10 +309,22 @@ class Archiver:
     def scrub(self) -> Pass:
         """Read the archive in full, wait for its repair, and return what remains. This is a pass of the scrubber."""
         try:
-            return (yield from self._scrub(self._open_target()))
+            target = self._open_target()
+            return (yield from self._scrub(target)) + self._describe_unusable_key(target)
         except (BorealError, OSError):
             self._has_scrub_failed = True
             raise
+
+    def _describe_unusable_key(self, target: EncryptingTarget) -> list[str]:
+        """Return a message if the member's KMS key should unwrap the archive's key, but does not."""
+        if target.kms_keys() == (kms_key_of(self._directory),):
+            try:
+                target.with_kms_keys()
+            except KeyInaccessible as error:
+                if not error.is_refusal:
+                    raise
+                return [f"{target}/{KEYS} cannot be unwrapped, so nothing can be restored: {error}"]
+        return []
 
     def _scrub(self, target: EncryptingTarget) -> Pass:
         if read_mark(target) is None:
@@ -360,7 +375,7 @@ class Archiver:
             except Exception as error:
                 self._writer = None  # the next one examines what a failed request has left
                 if not self._stopped.is_set():
-                    if isinstance(error, CorruptData) and not self.state.error:
+                    if isinstance(error, CorruptData | Removed) and not self.state.error:
                         self.request_scrub("journal")  # which repairs the record
                     message = _report("update the archive", error, self.state.error)
                     self.state = self.state._replace(first=0, position=0, error=message)  # it may have been deleted
@@ -382,6 +397,7 @@ class Archiver:
             writer.refresh()
         if not is_passive:
             writer.base_after_ns = self._base_after_ns
+            writer.put_wrong_times()  # the member may note a period after its event has been uploaded
             if position and writer.newest is None:
                 writer.advance_to_now()
             elif writer.newest is not None and position > writer.newest.last:
@@ -393,6 +409,12 @@ class Archiver:
             writer.fill_gaps()  # this member's journal may reach further back than the uploader's
         if writer.confirm_history():
             self._publish(writer, position, now)
+        elif not self._config.node.members and writer.newest is not None and writer.newest.last > self._position():
+            raise OtherHistory(  # only a member's journal can lag behind its archive
+                f"{writer.target} has the transactions up to position {writer.newest.last}, but this node's journal "
+                f"ends at {self._position()}, so its data directory is an old copy; stop the node, and restore the "
+                "archive with `boreal data restore`. To keep the old state instead, give the node a new archive"
+            )
         self._repairs_begun = repairs
 
     def _open_target(self) -> EncryptingTarget:

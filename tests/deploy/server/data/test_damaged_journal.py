@@ -7,21 +7,28 @@ gateways and the status.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import shutil
 import time
 from collections.abc import Callable, Iterator
 from itertools import combinations_with_replacement, product
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import psycopg
 import pytest
 from click.testing import CliRunner
 
+from deploy.server.backup.prune import read_backup, spans
+from deploy.server.data.retention import CHECK_SECONDS
 from deploy.server.data.view_consumer import mark_damaged
+from deploy.server.node.exit_status import EXIT_JOURNAL
 from deploy.tools.cli.main import main
+from storage.maintenance import COLLECT_SECONDS
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
+from tests.deploy.server.backup.test_backup import opened, restored, run_boreal
 from tests.deploy.server.data.damage import (
     ROWS,
     boreal,
@@ -30,6 +37,7 @@ from tests.deploy.server.data.damage import (
     flip,
     largest,
     load,
+    refusal,
     rows_of,
     truncate,
     zero,
@@ -120,6 +128,26 @@ def test_the_archive_repairs_an_event_file(written: Path, tmp_path: Path, kind: 
     assert node.verify()["ok"]
 
 
+@pytest.mark.parametrize("has_archive", [pytest.param(False, marks=slow), pytest.param(True, marks=release)])
+@pytest.mark.parametrize("kind", [pytest.param(each, marks=() if each == "flip" else release) for each in DAMAGES])
+def test_lost_history_stops_no_backup(written: Path, tmp_path: Path, kind: str, has_archive: bool) -> None:
+    """The backup is begun after the loss. It has the events before the damage, and continues from a base snapshot."""
+    backup = tmp_path / "backup"
+    settings = SMALL_SEGMENTS | ({"archive": str(backup)} if has_archive else {})
+    node = copy_of(written, "compacted", tmp_path, **settings)
+    DAMAGES[kind](sorted(node.data.glob("journal/events/*.log"))[1])
+    with node:
+        if has_archive:
+            until(lambda: (status := boreal_status(node)).get("archive_position") == status["position"])
+        else:
+            assert boreal("data", "scrub", "journal", "--data", node.data, status=1)["problems"]
+            assert run_boreal("backup", backup, "--data", node.data).returncode == 0
+    assert [span.first == 1 for span in spans(read_backup(opened(backup)))] == [True, False]
+    restored(backup, tmp_path / "restored" / "data")
+    with Server(tmp_path / "restored") as other:
+        assert rows_of(other) == expected()
+
+
 def test_lost_history_fails_only_its_reader(written: Path, tmp_path: Path) -> None:
     node = copy_of(written, "compacted", tmp_path, **SMALL_SEGMENTS)
     flip(path := oldest(node, "events"))
@@ -141,6 +169,55 @@ def test_lost_history_fails_only_its_reader(written: Path, tmp_path: Path) -> No
     mark_damaged(node.data)
     with node:
         assert rows_of(node) == expected(ROWS + 1)
+
+
+@slow
+def test_history_before_a_lost_event_stays_readable(written: Path, tmp_path: Path) -> None:
+    node = copy_of(written, "compacted", tmp_path, **SMALL_SEGMENTS)
+    flip(node.data / "journal/events/events-0000000002.log")
+    with node, node.connect() as connection:
+        assert connection.execute("SELECT DISTINCT position FROM sys.journal WHERE position < 3").fetchall()
+        with pytest.raises(psycopg.errors.DataCorrupted):
+            history_count(node)
+
+
+@slow
+def test_a_node_that_is_older_than_its_archive_says_so(written: Path, tmp_path: Path) -> None:
+    shutil.copytree(written / "archive", tmp_path / "archive")
+    old, new = (
+        copy_of(written, "compacted", tmp_path / name, archive=str(tmp_path / "archive")) for name in ("old", "new")
+    )
+    with new:
+        load(new, ROWS, ROWS + 1)
+        until(lambda: is_archived(new))
+    with old:
+        until(lambda: "is an old copy" in str(boreal_status(old).get("problems")))
+
+
+@slow
+def test_a_node_without_its_journal_and_its_tables_does_not_start_empty(written: Path, tmp_path: Path) -> None:
+    node = copy_of(written, "compacted", tmp_path)
+    for name in ("journal", "view"):
+        shutil.rmtree(node.data / name)
+    assert refusal(node)[0] == EXIT_JOURNAL
+
+
+@release
+def test_the_fleet_forgets_the_damage_of_members_whose_journals_are_back(tmp_path: Path) -> None:
+    with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=0.3) as fleet:
+        first, _ = fleet.pair()
+        fleet.run(0, first, "CREATE TABLE t AS SELECT 1")
+        fleet.sleep()
+        journals = [next(fleet.data(host).glob(f"clusters/{'?' * 26}*/data/journal")) for host in (0, 1)]
+        for number, journal in enumerate(journals):
+            journal.rename(tmp_path / f"journal-{number}")
+        with contextlib.suppress(psycopg.OperationalError):
+            fleet.connect(0, first).close()
+        until(lambda: "member(s) on host" in str(fleet.status().problems))
+
+        for number, journal in enumerate(journals):
+            (tmp_path / f"journal-{number}").rename(journal)
+        until(lambda: fleet.run(0, first, "TABLE t") == [(1,)] and not fleet.status().problems)
 
 
 @release
@@ -218,3 +295,35 @@ def test_a_sleeping_cluster_wakes_with_two_damaged_raft_logs(tmp_path: Path) -> 
         assert fleet.run(1, second, "SELECT count(*) FROM t") == [(10,)]
         assert fleet.run(0, first, "INSERT INTO t VALUES (10, '') RETURNING id") == [(10,)]
         assert (fleet.nodes_of(first), fleet.status().problems) == (nodes, [])
+
+
+@release
+def test_background_work_and_streams_outlast_the_loss_of_the_oldest_events(tmp_path: Path) -> None:
+    node = Server(
+        tmp_path, retention_hours="1", journal_retention_hours="1", conflict_window_seconds="1", **SMALL_SEGMENTS
+    )
+    with node:
+        with node.connect() as connection:
+            connection.execute("SELECT pg_create_logical_replication_slot('lagging', 'pgoutput')")
+        load(node, 0, ROWS)
+        until(lambda: not any(node.data.glob("journal/raft/raft-000000000[1-4].log")))
+    min(node.data.glob("journal/events/*.log")).unlink()
+
+    with node, node.connect() as connection:
+        assert boreal_status(node)["journal_begins"] == 1
+        assert connection.execute("SELECT slot_name FROM pg_replication_slots").fetchall() == [("lagging",)]
+        try:
+            with urlopen(f"http://127.0.0.1:{node.http_port}/v1/stream?from=beginning") as response:
+                answer = response.read()
+        except HTTPError as error:
+            answer = error.read()
+        assert b'"XX001"' in answer
+        recent = boreal_status(node)["position"]
+        urlopen(f"http://127.0.0.1:{node.http_port}/v1/stream?from={recent}").close()
+
+        # Retention and the collection of row versions look at the oldest event and at the slot every few seconds.
+        time.sleep(max(CHECK_SECONDS, COLLECT_SECONDS) + 1)
+        boreal("data", "history", "erase", "--before", "now", "--yes", "--expire-slots", "--data", node.data)
+        assert history_count(node) == 0
+        assert rows_of(node) == expected()
+        assert boreal("data", "scrub", "journal", "--data", node.data)["problems"] == []
