@@ -348,7 +348,7 @@ class Endpoint:
             else:
                 reader.introduced()
                 await self.accept(hello, reader, writer)
-        except (asyncio.IncompleteReadError, OSError, ValueError, msgspec.MsgspecError) as error:
+        except (asyncio.IncompleteReadError, OSError, ValueError, RecursionError, msgspec.MsgspecError) as error:
             logger.debug("closed a connection that sent no valid hello: %r", error)
         finally:
             writer.close()

@@ -6,6 +6,9 @@ json        {"time":"2026-12-20T14:03:00.123Z","level":"info","logger":"deploy.s
 
 journald adds the time itself and reads the level from the prefix, so `journalctl -p warning` finds problems. The JSON
 format has one object per line.
+
+Any message may contain a client's text, so the formatters escape all of them, and the handler limits their rate. A call
+site only names the payer: `extra={"address": …}` for a client that has not logged in.
 """
 
 from __future__ import annotations
@@ -13,16 +16,31 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import traceback
+from collections import Counter
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Any, Literal
+from typing import Any, Literal, TextIO
 
 import msgspec
+
+from deploy.server.allowances import PAYERS_MAX, Allowances
+from journal.pending_connections import network_of
 
 LogFormat = Literal["text", "json"]
 
 _PRIORITIES = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6), (0, 7))
 """(minimum logging level, syslog priority) pairs."""
+
+BYTES_PER_SECOND = 4 << 10
+BURST_SECONDS = 60
+"""A cluster may write `BYTES_PER_SECOND` to each logger of a shared log, and save up for this long."""
+ADDRESS_BYTES_PER_SECOND = 512
+"""The limit of one address whose clients have not logged in. All of them together have `BYTES_PER_SECOND`."""
+PAUSE_SECONDS = 10
+"""How long a payer's records are omitted at least, so that the notices about that are rare."""
+_STRANGERS = "clients that have not logged in"
+_ESCAPES = {code: ascii(chr(code))[1:-1] for code in (*range(32), *range(127, 160), 0x2028, 0x2029)}
 
 logger = logging.getLogger("boreal")
 
@@ -31,6 +49,75 @@ def goes_to_journal(environment: Mapping[str, str], descriptor: int) -> bool:
     """Check whether `descriptor` is connected to journald, according to JOURNAL_STREAM (systemd.exec(5))."""
     status = os.fstat(descriptor)
     return environment.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
+
+
+class TextFormatter(logging.Formatter):
+    """Escapes control characters, so that a message is one line. Only the frames of a traceback follow it."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        return super().formatMessage(record).translate(_ESCAPES)
+
+    def formatException(self, exc_info: Any) -> str:
+        lines = []
+        for part in traceback.format_exception(*exc_info):
+            is_layout = part.startswith(("  ", "\n"))  # the others have the text of an exception
+            lines += part[:-1].split("\n") if is_layout else [part.removesuffix("\n")]
+        return "\n".join([line.translate(_ESCAPES) for line in lines])
+
+
+class LimitedHandler(logging.StreamHandler[Any]):
+    """Omits the records of a payer that has exhausted its allowance, and says so.
+
+    A record with an `address` is paid for by that address. In a shared log, any other is paid for by the cluster that
+    it names, or else by the process. Each logger has its own allowance, so slow statements do not displace errors.
+
+    Args:
+        process: The payer of this process's other records, or "" if those have no limit.
+    """
+
+    def __init__(self, stream: TextIO, process: str) -> None:
+        super().__init__(stream)
+        self._process = process
+        self._allowances = Allowances(BURST_SECONDS)
+        self._omitted = Counter[tuple[str, str]]()
+
+    def _payers(self, record: logging.LogRecord) -> list[tuple[str, int]]:
+        """Return the payers of a record, each with its bytes per second."""
+        if record.levelno <= logging.DEBUG:  # the operator has asked for everything
+            return []
+        if hasattr(record, "address"):
+            address = f"address {network_of(record.address) or 'unknown'}"
+            return [(address, ADDRESS_BYTES_PER_SECOND), (_STRANGERS, BYTES_PER_SECOND)]
+        cluster = getattr(record, "facts", {}).get("cluster")
+        return [(f"cluster {cluster}" if cluster else self._process, BYTES_PER_SECOND)] if self._process else []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        payers = [((name, record.name), rate) for name, rate in self._payers(record)]
+        for payer, rate in payers:
+            if self._allowances.is_exhausted(payer):
+                if payer not in self._omitted:
+                    self._allowances.charge(payer, PAUSE_SECONDS * rate, rate)
+                    self._notify(record, f"omitting records of {payer[0]}, which exceed {rate} bytes per second")
+                self._omitted[payer] += 1
+                if len(self._omitted) > PAYERS_MAX:
+                    del self._omitted[next(iter(self._omitted))]
+                return
+
+        for payer, _ in payers:
+            if count := self._omitted.pop(payer, 0):
+                self._notify(record, f"omitted {count} records of {payer[0]}")
+        super().emit(record)
+
+    def format(self, record: logging.LogRecord) -> str:
+        text = super().format(record)
+        for name, rate in self._payers(record):
+            self._allowances.charge((name, record.name), len(text.encode(errors="replace")) + 1, rate)
+        return text
+
+    def _notify(self, record: logging.LogRecord, message: str) -> None:
+        fields = {"name": record.name, "levelno": logging.WARNING, "levelname": "WARNING", "msg": message}
+        notice = logging.makeLogRecord(fields)
+        super().emit(notice)
 
 
 class JournalFormatter(logging.Formatter):
@@ -67,11 +154,13 @@ class JsonFormatter(logging.Formatter):
         return msgspec.json.encode(found).decode()
 
 
-def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = False, **process: object) -> None:
+def configure(
+    level: str = "info", form: LogFormat = "text", *, audits: bool = False, is_shared: bool = False, **process: object
+) -> None:
     """Configure this process to log to standard error.
 
     `audits` enables the audit log. Every record has the fields of `process`, which tell apart the processes that share
-    a log: `cluster` in `boreal serve`.
+    a log: `cluster` in `boreal serve`. If tenants share it (`is_shared`), all records have a limited rate.
     """
     is_journal = goes_to_journal(os.environ, sys.stderr.fileno())
     formatter: logging.Formatter
@@ -79,8 +168,8 @@ def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = F
         formatter = JsonFormatter(**process)
     else:
         text = "".join(["%(name)s: ", *(f"{name} {value}: " for name, value in process.items()), "%(message)s"])
-        formatter = logging.Formatter(text if is_journal else f"%(asctime)s %(levelname)s {text}")
-    handler = logging.StreamHandler(sys.stderr)
+        formatter = TextFormatter(text if is_journal else f"%(asctime)s %(levelname)s {text}")
+    handler = LimitedHandler(sys.stderr, "this process" if is_shared else "")
     handler.setFormatter(JournalFormatter(formatter) if is_journal else formatter)
     logging.basicConfig(level=level.upper(), handlers=[handler])
     # Its debug records have whole requests and responses, with temporary credentials and plaintext data keys.

@@ -40,5 +40,6 @@ def note(event: str, *, refused: bool = False, **facts: str | int | None) -> Non
             for name, fact in facts.items()
             if fact is not None
         }
-        text = ", ".join(f"{name} {one_line(str(fact))}" for name, fact in known.items())
-        logger.log(level, "%s: %s", event, text, extra={"facts": {"event": event, **known}})
+        text = ", ".join(f"{name} {fact}" for name, fact in known.items())
+        payer = {"address": known.get("address")} if event == "login refused" else {}
+        logger.log(level, "%s: %s", event, text, extra={"facts": {"event": event, **known}, **payer})

@@ -89,7 +89,7 @@ _READ_HEADERS = (
 
 
 @web.middleware
-async def _refuse_malformed(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def refuse_malformed(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Respond with 400 to a header or URL that handlers could neither parse nor quote in an error."""
     for name, value in request.headers.items():
         if not _is_well_formed(name.lower(), value):
@@ -169,7 +169,7 @@ class HttpServer:
         self._connections = connections = HttpConnections(tls, count_max)
         application = web.Application(
             client_max_size=1 << 20,
-            middlewares=[_refuse_malformed, self._browsers.refuse_foreign],
+            middlewares=[refuse_malformed, self._browsers.refuse_foreign],
         )
         if not self._keeps_alive:
             application.middlewares.insert(0, _close_afterward)

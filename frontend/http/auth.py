@@ -130,7 +130,7 @@ class Login:
         endpoint = request.transport.get_extra_info(PEER_ENDPOINT)
         caller = Caller(user, database, address, request.secure, endpoint=endpoint)
         rule = self._admission.rule_for(caller)
-        self._admission.require_certificate(rule, certificate, user)
+        self._admission.require_certificate(rule, certificate, user, request.remote)
         startup = Startup(
             user=user,
             database=database,

@@ -56,10 +56,12 @@ class HandedOver(NamedTuple):
     Attributes:
         logging_in: The connections that a cluster waits for before it sleeps. This one counts among them until its
             first request has authenticated or ended.
+        on_login: Called when a request has logged in for the first time.
     """
 
     client: Client
     logging_in: PendingConnections
+    on_login: Callable[[], None]
 
 
 class HttpConnections:
@@ -114,7 +116,7 @@ class HttpConnections:
         """Record that a request has logged in."""
         if (connection := self.present.get(request.protocol)) is not None:
             self.repeated_login_count += connection.has_logged_in
-            connection.has_logged_in = True
+            connection.note_login()
 
     def release_input(self, request: web.Request, size_bytes: int) -> None:
         """Stop counting input as held before its request ends, because the handler has passed it on."""
@@ -232,8 +234,14 @@ class HttpConnection(asyncio.Protocol):
 
     def terminate(self, error: SqlError) -> None:
         """Abort the connection, because it has sent too much (alone or with others) or memory is short."""
-        logger.info("closed an HTTP connection: %s", error.detail)
+        logger.info("closed an HTTP connection: %s", error.detail, extra={"address": self._address})
         self._transport.abort()
+
+    def note_login(self) -> None:
+        """Record that a request on this connection has logged in."""
+        if self._handed_over is not None and not self.has_logged_in:
+            self._handed_over.on_login()
+        self.has_logged_in = True
 
     def mark_authenticated(self, on_lost: Callable[[], object]) -> None:
         """Exempt this connection from the limits on unauthenticated connections, and call `on_lost` when it closes."""
@@ -347,7 +355,7 @@ class HttpConnection(asyncio.Protocol):
         try:
             self._handler.data_received(data)
         except Exception:  # The event loop would blame the connection that happened to run the pacer.
-            logger.exception("could not process HTTP input")
+            logger.exception("could not process HTTP input", extra={"address": self._address})
             self._handler.force_close()
         self._awaits_handler = self._has_queued_request()
         if not self._input:
@@ -376,7 +384,7 @@ class HttpConnection(asyncio.Protocol):
         try:
             plain = channel.receive(data)
         except ssl.SSLError as error:
-            logger.info("TLS handshake or record refused: %s", error)
+            logger.info("TLS handshake or record refused: %s", error, extra={"address": self._address})
             transport.write(channel.outgoing())
             transport.close()
             return

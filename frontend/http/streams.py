@@ -364,7 +364,7 @@ class Stream:
         self._selection.move_to(self._catalogs)
         by_oid = (await waiting.call(Relations, self._catalogs)).by_oid
         relations = await waiting.call(self._selection.snapshot_relations, by_oid.values())
-        snapshot = TableSnapshot(self._tail, self._snapshot_ts, relations, cursor.table, cursor.key)
+        snapshot = TableSnapshot(self._tail, self._snapshot_ts, catalog, relations, cursor.table, cursor.key)
         while True:
             try:
                 found = await snapshot.next()

@@ -167,7 +167,7 @@ class _TunnelStartup(StartupHandler):
             self._rule = rule = replace(rule, method="scram-sha-256")
             self._startup = startup = replace(startup, authentication=rule.method)
         if self._is_private and rule.method in ("trust", "cert"):
-            self._listener.admission.require_certificate(rule, startup.client_certificate, startup.user)
+            self._listener.admission.require_certificate(rule, startup.client_certificate, startup.user, self._peer[0])
             self._write(messages.AUTHENTICATION_CLEARTEXT_PASSWORD)
         else:
             super()._begin_authentication(startup, rule)

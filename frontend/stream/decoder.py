@@ -26,7 +26,7 @@ on every node. A large event is read twice. The first pass only surveys its cont
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
+from functools import cache, partial
 from itertools import chain
 from typing import Any
 
@@ -41,6 +41,7 @@ from journal.event import FIRST_ORDERED_ID, JOURNAL_ONLY, Event, Write, WriteKin
 from journal.log.event_log import LocatedEvent
 from journal.value_chunks import ChunkAssembler
 from storage.before_images import HistoryRemoved, Upcoming, before_images_of, old_versions
+from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import CatalogObject, KeyPart, decode_object
 from storage.encoding import keys
@@ -138,6 +139,7 @@ class Decoder:
         self._beyond_history = beyond_history
         self._catalogs_ts = 0  # timestamp as of which the current catalogs are valid
         self._relations = Relations(self._catalogs_at(commit_ts), known)
+        self._changed_catalogs: Callable[[int], Catalog] | None = None  # set within a transaction that has DDL
         self._old_rows = before_images_of(view)
         self._upcoming: Upcoming = tuple
         self._removed: _RemovedKeys | None = None  # set for an event older than the retention horizon
@@ -291,14 +293,24 @@ class Decoder:
         return Relations(catalogs, self._relations)
 
     def _begin(self, part: Part, survey: _Survey) -> None:
+        if part.catalogs_before is not None:
+            self._changed_catalogs = cache(
+                lambda oid: msgspec.structs.replace(part, database=oid, encoded={}).output_catalog
+            )
         part.definitions = survey.definitions()
         part.is_logged = survey.has_log
         for write in survey.messages:
             _note_message(part, write)
 
     def _end(self, survey: _Survey) -> None:
-        self._relations = survey.after
+        self._relations, self._changed_catalogs = survey.after, None
         self._unwanted = self._unwanted_prefixes()
+
+    def _output_catalog(self, database: int) -> Catalog:
+        """Return `Part.output_catalog` for the transaction that is being decoded."""
+        if self._changed_catalogs is not None:
+            return self._changed_catalogs(database)
+        return self._relations.catalogs.by_database[database]
 
     def _unwanted_prefixes(self) -> set[bytes]:
         by_prefix, tables = self._relations.by_prefix, self.tables
@@ -313,7 +325,7 @@ class Decoder:
         if self._beyond_history:
             row, size_bytes = relation.decode(stored), len(stored) + relation.extra_bytes
         else:
-            row, size_bytes = relation.read(stored)
+            row, size_bytes = relation.read(stored, self._output_catalog)
         self._part_bytes += size_bytes
         return row
 
@@ -501,8 +513,8 @@ class Decoder:
                 if self._beyond_history:
                     return False
                 raise
-            old = None if before is None else relation.read(before)[0]
-            after = relation.read(value if value < MARK else apply_patch(value, before))[0]
+            old = None if before is None else relation.read(before, self._output_catalog)[0]
+            after = relation.read(value if value < MARK else apply_patch(value, before), self._output_catalog)[0]
             if isinstance(old, PartialRow) or isinstance(after, PartialRow):
                 return True
             for place, key_of in enumerate(key_functions):

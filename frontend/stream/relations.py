@@ -125,11 +125,14 @@ class StreamedRelation:
         self.written_in: Catalog | None = None
         self.checked_in: tuple[Catalogs, ...] = ()
 
-    def read(self, stored: bytes) -> tuple[list[Any], int]:
-        """Decode a row for a consumer, as a `PartialRow` if it is too large. Return it with its size in bytes."""
+    def read(self, stored: bytes, catalog_of: Callable[[int], Catalog]) -> tuple[list[Any], int]:
+        """Decode a row for a consumer, as a `PartialRow` if it is too large. Return it with its size in bytes.
+
+        `catalog_of` returns the catalog with which the consumer prints the values of a database (OID).
+        """
         if self._limit.is_small(stored):
             return self.decode(stored), len(stored) + self.extra_bytes
-        stored, size_bytes, omitted = self._limit.fit(stored)
+        stored, size_bytes, omitted = self._limit.fit(stored, self.written_in or catalog_of(self.database))
         row = self.decode(stored)
         for column in omitted:
             row[column.number - 1] = OMITTED

@@ -15,6 +15,7 @@ from frontend.stream.relations import StreamedRelation
 from frontend.stream.tail import STEP_SECONDS, JournalTailer
 from storage import waiting
 from storage.before_images import HistoryRemoved, old_versions
+from storage.catalog.catalog import Catalog
 from storage.encoding import keys
 from storage.store import Scan
 
@@ -29,7 +30,7 @@ class TableSnapshot:
 
     Args:
         commit_ts: Commit timestamp of the last visible transaction, in microseconds since the Unix epoch.
-        relations: The tables, as defined at that timestamp.
+        catalog, relations: The database and its tables, as defined at that timestamp.
         table, key: Resume after this row key in the table with this OID. The defaults start at the beginning.
 
     Raises:
@@ -40,12 +41,14 @@ class TableSnapshot:
         self,
         tail: JournalTailer,
         commit_ts: int,
+        catalog: Catalog,
         relations: Sequence[StreamedRelation],
         table: int = 0,
         key: bytes = b"",
     ) -> None:
         self._tail = tail
         self._commit_ts = commit_ts
+        self._catalog = catalog
         self._left = sorted([each for each in relations if each.oid >= table], key=lambda each: each.oid, reverse=True)
         self._key = key if self._left and self._left[-1].oid == table else b""
         # The client supplies the key. A scan from a lower one would return the rows of other tables.
@@ -82,7 +85,7 @@ class TableSnapshot:
                 if size_bytes > BYTES_MAX:  # The next call reads the other rows again.
                     is_cut = True
                     break
-                row, row_bytes = relation.read(value)
+                row, row_bytes = relation.read(value, lambda _: self._catalog)
                 rows.append((key, row))
                 size_bytes += row_bytes
             count *= 2

@@ -18,6 +18,7 @@ from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import atoi
 from frontend.types.interface import TypeBehavior, malformed_binary
+from frontend.types.output_budget import member_output
 from storage.catalog.objects import FIRST_USER_OID
 from storage.encoding.arrays import ShiftedArray
 
@@ -264,13 +265,12 @@ def map_elements(function: Callable[[Any], Any], value: list[Any]) -> list[Any]:
 
 
 _NEEDS_QUOTES = re.compile(r'["\\{} \t\n\v\f\r]')
-_ESCAPED = re.compile(r'(["\\])')
 
 
 def quote_element(text: str, delimiter: str = ",") -> str:
     """Quote and escape an element's text for an array literal, if necessary."""
     if not text or _NEEDS_QUOTES.search(text) or text.upper() == "NULL" or delimiter in text:
-        return '"' + _ESCAPED.sub(r"\\\1", text) + '"'
+        return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
     return text
 
 
@@ -299,7 +299,7 @@ def array_behavior(element_oid: int, delimiter: str, element: TypeBehavior) -> T
         )
 
     def output_array(value: list[Any], context: Context) -> str:
-        return format_array(value, delimiter, lambda item: element.output(item, context))
+        return format_array(value, delimiter, member_output(element.output, context))
 
     def receive(data: bytes, typmod: int, context: Context) -> list[Any]:
         null = partial(element.check_null, context)
@@ -342,7 +342,7 @@ def any_array_behavior(behavior_of: Callable[[int], TypeBehavior]) -> TypeBehavi
 
     # The elements are converted first, because those that are arrays must not be taken for a second dimension.
     def output(value: AnyArray, context: Context) -> str:
-        return format_array([behavior_of(value.element).output(item, context) for item in value], ",", str)
+        return format_array([*map(member_output(behavior_of(value.element).output, context), value)], ",", str)
 
     def send(value: AnyArray, context: Context) -> bytes:
         return send_array([behavior_of(value.element).send(item, context) for item in value], value.element, bytes)

@@ -29,6 +29,7 @@ from frontend.types.datetime import DATE_INFINITY, DATE_NEGATIVE_INFINITY, check
 from frontend.types.floats import float_key
 from frontend.types.interface import TypeBehavior, malformed_binary, skip_space
 from frontend.types.numeric import numeric_key
+from frontend.types.output_budget import member_output
 from storage.catalog.type_oids import form_of
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_SUBTYPES, Range
 
@@ -480,7 +481,7 @@ def range_behavior(kind: RangeType, bound: TypeBehavior) -> TypeBehavior:
 
     return TypeBehavior(
         read,
-        lambda value, context: format_range(value, lambda item: bound.output(item, context)),
+        lambda value, context: format_range(value, member_output(bound.output, context)),
         lambda data, typmod, context: _receive_range(data, kind, lambda part: bound.receive(part, typmod, context)),
         lambda value, context: _send_range(value, lambda item: bound.send(item, context)),
         sort_key=kind.sort_key,
@@ -497,6 +498,9 @@ def multirange_behavior(kind: RangeType, member: TypeBehavior) -> TypeBehavior:
         parts = _receive_parts(data, 4, _INT32.unpack_from(data)[0])
         return kind.merge([member.receive(part, typmod, context) for part in parts])
 
+    def output(value: Multirange, context: Context) -> str:
+        return "{" + ",".join([*map(member_output(member.output, context, is_quoted=False), value)]) + "}"
+
     def send(value: Multirange, context: Context) -> bytes:
         return _INT32.pack(len(value)) + b"".join([_with_length(member.send(item, context)) for item in value])
 
@@ -508,7 +512,7 @@ def multirange_behavior(kind: RangeType, member: TypeBehavior) -> TypeBehavior:
         lambda text, typmod, context: kind.merge(
             [member.input(item, typmod, context) for item in split_multirange(text)]
         ),
-        lambda value, context: "{" + ",".join([member.output(item, context) for item in value]) + "}",
+        output,
         receive,
         send,
         sort_key=lambda value: tuple(map(kind.sort_key, value)),

@@ -18,6 +18,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.interface import TypeBehavior
+from frontend.types.output_budget import member_output
 from storage.encoding.records import Record
 
 _INFERRED: dict[type, int] = {
@@ -56,13 +57,12 @@ def _infer(item: Any) -> int:
 
 
 _NEEDS_QUOTES = re.compile(r'["\\(), \t\n\v\f\r]')
-_DOUBLED = re.compile(r'(["\\])')
 
 
 def quote_field(text: str) -> str:
     """Quote a field's text for a record literal if necessary, doubling quotes and backslashes."""
     if not text or _NEEDS_QUOTES.search(text):
-        return '"' + _DOUBLED.sub(r"\1\1", text) + '"'
+        return '"' + text.replace("\\", "\\\\").replace('"', '""') + '"'
     return text
 
 
@@ -72,16 +72,12 @@ def record_behavior(find: Callable[[int], TypeBehavior]) -> TypeBehavior:
     def refuse_input(data: str | bytes, typmod: int, context: Context) -> Any:
         raise SqlError("0A000", "input of anonymous composite types is not implemented")
 
+    def output_field(field: tuple[Any, int], context: Context) -> str:
+        return find(field[1]).output(field[0], context)
+
     def output(value: tuple[Any, ...], context: Context) -> str:
-        types = field_types(value)
-        return (
-            "("
-            + ",".join(
-                "" if item is None else quote_field(find(oid).output(item, context))
-                for item, oid in zip(value, types, strict=True)
-            )
-            + ")"
-        )
+        write, fields = member_output(output_field, context), zip(value, field_types(value), strict=True)
+        return "(" + ",".join(["" if field[0] is None else quote_field(write(field)) for field in fields]) + ")"
 
     def send(value: tuple[Any, ...], context: Context) -> bytes:
         parts = [struct.pack(">i", len(value))]

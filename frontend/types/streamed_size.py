@@ -1,35 +1,34 @@
 """The limit on the size of a row in change streams, which decode and print rows in the node's own process.
 
 A small stored row can be huge as text: a numeric with a large exponent, an array of a composite type that has
-gained attributes, or nested values, whose quotes double at each level. The size is therefore estimated from the stored
-form. It does not depend on the memory that is free at the time, so a busy node never leaves out more than an idle one.
+gained attributes, or nested values, whose quotes double at each level. Each value is therefore printed once within a budget
+(`output_budget`). That does not depend on the memory that is free at the time, so a busy node never leaves out more
+than an idle one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import cast
 
 import msgspec
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import ELEMENT_BYTES
 from frontend.types import oids
-from storage.catalog.objects import Column, Field, Table
-from storage.catalog.type_oids import form_of
+from frontend.types.output_budget import BudgetContext, OverBudget
+from frontend.types.registry import is_container, type_by_oid
+from storage.catalog import type_oids
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column, Table
+from storage.encoding.rows import restorer
 
 ROW_BYTES = (32 << 20, 500 << 20)
 """The (lowest, highest) limit. An update has two rows, and PostgreSQL accepts no message of more than 1 GB."""
 UNMEASURED_BYTES_MAX = 128 << 10
-"""Without composite values and exponents, a stored row of this size is far below every limit."""
+"""Without exponents and nested types, a stored row of this size is far below every limit."""
 
 _NUMERIC_FORMS = frozenset({oids.NUMERIC, 1231, 3906, 3907, 4532, 6151})  # with its arrays, ranges and multiranges
-_NUMBER_ARRAYS = frozenset({1000, 1005, 1007, 1016})  # of booleans and integers
-_RECORD_FORMS = (oids.RECORD, oids.RECORDARRAY)
-_CODED_BYTES = 66
-"""The text of another value that is stored as an integer. A quoted enum label is the longest."""
-_FLOAT_BYTES = 24
-_BOUNDS_BYTES = 26
 _SLICE_CHARACTERS = 1 << 20
 
 _split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
@@ -53,11 +52,13 @@ class RowLimit:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        forms = {form_of(column.type) for column in table.columns}
+        forms = {type_oids.form_of(column.type) for column in table.columns}
         defaults = b"".join([column.missing or b"" for column in table.columns])
         self._has_numerics = not forms.isdisjoint(_NUMERIC_FORMS)
         self._unmeasured_bytes_max = UNMEASURED_BYTES_MAX - len(defaults)
-        if not (forms.isdisjoint(_RECORD_FORMS) and self.is_small(defaults)):
+        if not (
+            all(_is_flat(column.type) for column in table.columns if not column.dropped) and self.is_small(defaults)
+        ):
             self._unmeasured_bytes_max = 0
 
     def is_small(self, stored: bytes) -> bool:
@@ -66,13 +67,13 @@ class RowLimit:
             self._has_numerics and (b"E+" in stored or b"E-" in stored)
         )
 
-    def fit(self, stored: bytes) -> tuple[bytes, int, list[Column]]:
+    def fit(self, stored: bytes, catalog: Catalog) -> tuple[bytes, int, list[Column]]:
         """Set the largest values to NULL until the row fits. Return (stored row, printed bytes, their columns)."""
         columns = self._table.columns
         values = _split(stored)[: len(columns)]
         values += [msgspec.Raw(column.missing) if column.missing else _NULL for column in columns[len(values) :]]
         values = [_NULL if column.dropped else value for column, value in zip(columns, values, strict=True)]
-        sizes = [*map(_column_bytes, values, columns)]
+        sizes = [_printed_bytes(value, column, catalog) for value, column in zip(values, columns, strict=True)]
         omitted = []
         while sum(sizes) > _row_bytes_max:
             place = sizes.index(max(sizes))
@@ -80,9 +81,9 @@ class RowLimit:
             omitted.append(columns[place])
         return msgspec.msgpack.encode(values), sum(sizes), omitted
 
-    def require(self, stored: bytes) -> bytes:
+    def require(self, stored: bytes, context: Context) -> bytes:
         """Return a new row of a published table. Raise 54000 if a subscriber could not receive all of it."""
-        if not self.is_small(stored) and (omitted := self.fit(stored)[2]):
+        if not self.is_small(stored) and (omitted := self.fit(stored, context.catalog)[2]):
             raise SqlError(
                 "54000",
                 f'row is too large for the published table "{self._table.name}"',
@@ -93,44 +94,28 @@ class RowLimit:
         return stored
 
 
-def _column_bytes(stored: msgspec.Raw, column: Column) -> int:
-    """Estimate the printed size of a value, without decoding it if it is too large already."""
+def _is_flat(oid: int) -> bool:
+    """Check whether a type is known not to nest. Any other, including a new one, has its values printed on trial."""
+    if type_oids.form_of(oid) in (oids.RECORD, oids.RECORDARRAY):
+        return False
+    return oid < oids.FIRST_USER_OID or not is_container(type_oids.element_of(oid) or oid)
+
+
+def _printed_bytes(stored: msgspec.Raw, column: Column, catalog: Catalog) -> int:
+    """Return the size of a value's text as a JSON string, or any size above the limit if it exceeds that."""
     if len(stored) > _row_bytes_max:
         return len(stored)
-    return _measure(msgspec.msgpack.decode(stored), form_of(column.type), column.fields)[0]
+    if (value := msgspec.msgpack.decode(stored)) is None:
+        return 0
 
-
-def _measure(value: Any, form: int, fields: Sequence[Field]) -> tuple[int, int]:
-    """Estimate (bytes, quotes and backslashes among them) for the text of a value that msgpack has decoded."""
-    if value is None:
-        return 0, 0
-    if isinstance(value, str):
-        if form in _NUMERIC_FORMS:
-            exponent = value.partition("E")[2]
-            return len(value) + (int(exponent[1:]) if exponent[1:].isdecimal() else 0), 0
-        slices = (value[start : start + _SLICE_CHARACTERS] for start in range(0, len(value), _SLICE_CHARACTERS))
-        return sum([len(msgspec.json.encode(each)) for each in slices]), value.count('"') + value.count("\\")
-    if isinstance(value, bytes):
-        return 2 * len(value) + 2, 1
-    if isinstance(value, float):
-        return _FLOAT_BYTES, 0
-    if isinstance(value, dict):
-        size, quotes = _measure(value["items"], form, fields)
-        return size + _BOUNDS_BYTES * len(value["lower"]), quotes
-    if not isinstance(value, list):
-        return len(str(value)) if form in _NUMBER_ARRAYS or form in (oids.INT2, oids.INT4) else _CODED_BYTES, 0
-    if form == oids.RECORD:
-        live = [(item, field) for item, field in zip(value, fields, strict=False) if not field.dropped]
-        return _nested((_measure(item, form_of(field.type), field.fields) for item, field in live), len(fields))
-    if form == oids.RECORDARRAY and value and isinstance(value[-1], list):
-        form, value = oids.RECORD, value[-1]  # The shape comes first.
-    return _nested((_measure(item, form, fields) for item in value), len(value))
-
-
-def _nested(items: Iterable[tuple[int, int]], count: int) -> tuple[int, int]:
-    """Combine the results of `_measure` for the items of a value with `count` places, which quotes each item."""
-    size, quotes = ELEMENT_BYTES * count, 0
-    for item_size, item_quotes in items:
-        size += item_size + item_quotes
-        quotes += 2 * item_quotes + 2
-    return size, quotes
+    # Attributes that a composite type has gained take memory as soon as the value is decoded.
+    budget = BudgetContext(catalog, _row_bytes_max)
+    restore = restorer(column.type, column.fields, lambda count: budget.spend(ELEMENT_BYTES * count))
+    try:
+        text = type_by_oid(column.type).output(value if restore is None else restore(value), cast("Context", budget))
+    except OverBudget:
+        return budget.used_bytes
+    except SqlError:  # a consumer that wants this column gets the same error when it prints the value
+        return len(stored)
+    slices = (text[start : start + _SLICE_CHARACTERS] for start in range(0, len(text), _SLICE_CHARACTERS))
+    return max(sum([len(msgspec.json.encode(each)) for each in slices]), budget.used_bytes)

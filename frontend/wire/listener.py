@@ -120,9 +120,13 @@ class Listener:
     def _accepted(self) -> asyncio.Protocol:
         return StartupHandler(self) if self.hand_over is None or self.draining else _HandOver(self, self.hand_over)
 
-    async def adopt(self, accepted: socket.socket, client: Client | None) -> None:
+    async def adopt(
+        self, accepted: socket.socket, client: Client | None, on_login: Callable[[], None] = lambda: None
+    ) -> None:
         """Serve a connection that another process has accepted. `client` is None if the socket is the client's own."""
-        await asyncio.get_running_loop().connect_accepted_socket(lambda: StartupHandler(self, client), accepted)
+        await asyncio.get_running_loop().connect_accepted_socket(
+            lambda: StartupHandler(self, client, on_login), accepted
+        )
 
     async def drain(self, seconds_max: float) -> int:
         """Shut down gracefully and return the number of connections that had to be interrupted.

@@ -75,13 +75,17 @@ class StartupHandler(asyncio.Protocol):
 
     Args:
         client: Describes a connection that another process has handed over. None if the socket itself does.
+        on_login: Called when the client has authenticated.
     """
 
     _peer: tuple[str | None, int]
     _transport: asyncio.Transport  # from `connection_made` on
 
-    def __init__(self, listener: Endpoint, client: Client | None = None) -> None:
+    def __init__(
+        self, listener: Endpoint, client: Client | None = None, on_login: Callable[[], None] = lambda: None
+    ) -> None:
         self._listener = listener
+        self._on_login = on_login
         self._client = client
         self._is_private = client is not None and client.protocol == "plain"  # see `Caller`
         self._peer_endpoint = client.endpoint if client is not None else None
@@ -225,7 +229,7 @@ class StartupHandler(asyncio.Protocol):
             return None
         (length,) = _LENGTH(self._buffer)
         if length < 8 or length - 4 > messages.STARTUP_BYTES_MAX:
-            logger.info("invalid startup packet length %d", length)
+            logger.info("invalid startup packet length %d", length, extra={"address": self._peer[0]})
             self._close()
             return None
         if len(self._buffer) < length:
@@ -263,7 +267,7 @@ class StartupHandler(asyncio.Protocol):
     def _begin_direct_tls(self) -> None:
         tls = self._offered_tls
         if tls is None:
-            logger.info("received a direct TLS connection, but TLS is not configured")
+            logger.info("received a direct TLS connection, but TLS is not configured", extra={"address": self._peer[0]})
             self._close()
             return
         self._direct = True
@@ -275,7 +279,7 @@ class StartupHandler(asyncio.Protocol):
         try:
             plaintext = channel.receive(data)
         except ssl.SSLError as error:
-            logger.info("TLS handshake or record refused: %s", error)
+            logger.info("TLS handshake or record refused: %s", error, extra={"address": self._peer[0]})
             self._transport.write(channel.outgoing())
             self._done = True
             self._transport.close()
@@ -434,7 +438,7 @@ class StartupHandler(asyncio.Protocol):
 
     def _begin_authentication(self, startup: Startup, rule: AccessRule) -> None:
         admission = self._listener.admission
-        admission.require_certificate(rule, startup.client_certificate, startup.user)
+        admission.require_certificate(rule, startup.client_certificate, startup.user, self._peer[0])
         if rule.method == "iam" and (self._client is None or self._client.knows_scram):
             self._has_no_token = admission.needs_password(startup.user)
         if rule.method == "peer" and not admission.is_peer(rule, user_of(self._socket()), startup.user):
@@ -544,6 +548,7 @@ class StartupHandler(asyncio.Protocol):
         self._done = True
         self._deadline.cancel()
         self._listener.pending_connections.leave(self._transport)
+        self._on_login()
         self._listener.admit(self._transport, self._channel, self._startup, self._buffer)
 
 

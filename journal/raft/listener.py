@@ -72,11 +72,11 @@ class PeerListener:
             return
         connection = _Accepted(connected)
         self._pending.enter(connection, address)
-        task = asyncio.ensure_future(self._serve(connection))
+        task = asyncio.ensure_future(self._serve(connection, address))
         self._serving.add(task)
         task.add_done_callback(self._serving.discard)
 
-    async def _serve(self, connection: _Accepted) -> None:
+    async def _serve(self, connection: _Accepted, address: str) -> None:
         loop = asyncio.get_running_loop()
         reader = PeerReader(loop=loop)
         reader.introduced = lambda: self._pending.leave(connection)
@@ -89,7 +89,7 @@ class PeerListener:
             )
             await self._handler(reader, await accepted)
         except OSError as error:  # includes ssl.SSLError
-            logger.info("connection on the peer port failed: %r", error)
+            logger.info("connection on the peer port failed: %r", error, extra={"address": address})
             connection.connected.close()
         finally:
             self._pending.leave(connection)

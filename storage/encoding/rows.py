@@ -86,6 +86,7 @@ _ARRAY_ELEMENT = {1231: NUMERIC_OID, 1187: INTERVAL_OID, 1270: TIMETZ_OID, TIDAR
 _NATIVE = frozenset({16, 20, 21, 23, 25, 1042, 1043, 1114, 1184})
 """The most common types that need no conversion. Planning asks about each column."""
 
+FieldCounter = Callable[[int], None]
 Restorer = Callable[[Any], Any]
 
 
@@ -145,17 +146,18 @@ def _is_array(value: Any, element_oid: int) -> bool:
     return element_oid == NUMERIC_OID or not isinstance(value[0], int)
 
 
-def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
+def restorer(type_oid: int, fields: Sequence[Field] = (), count_fields: FieldCounter | None = None) -> Restorer | None:
     """Return a function that converts a msgpack-decoded value of this type to its run-time representation.
 
     For example, it turns the stored string of a numeric into a Decimal. It passes NULL (None) through. `fields`
-    describes the attributes of a composite type.
+    describes the attributes of a composite type. `count_fields` gets their number before each composite value is
+    built, and may raise an exception to stop.
 
     Returns None instead of a function if the type's values need no conversion.
     """
     if type_oid in _NATIVE:
         return None
-    restore = _content_restorer(form_of(type_oid), fields)
+    restore = _content_restorer(form_of(type_oid), fields, count_fields)
     if not may_be_array(type_oid):
         return restore
     if restore is None:
@@ -170,11 +172,11 @@ def restore_bounds(value: Any) -> Any:
     return ShiftedArray(value["items"], value["lower"]) if type(value) is dict else value
 
 
-def _content_restorer(type_oid: int, fields: Sequence[Field]) -> Restorer | None:
+def _content_restorer(type_oid: int, fields: Sequence[Field], count_fields: FieldCounter | None) -> Restorer | None:
     if type_oid == RECORD:
-        return _record_restorer(fields)
+        return _record_restorer(fields, count_fields)
     if type_oid == RECORDARRAY_OID:
-        return partial(restore_records, _record_restorer(fields))
+        return partial(restore_records, _record_restorer(fields, count_fields))
     element = _ARRAY_ELEMENT.get(type_oid, 0)
     restore = _value_restorer(element or type_oid)
     if restore is None:
@@ -204,7 +206,7 @@ class RecordMismatch(StatementFailed):
     sqlstate = "42804"
 
 
-def _record_restorer(fields: Sequence[Field]) -> Callable[[Any], Any]:
+def _record_restorer(fields: Sequence[Field], count_fields: FieldCounter | None) -> Callable[[Any], Any]:
     """Prepare at the first value, because nested types have up to thousands of attributes that may all be NULL."""
     live: list[tuple[int, Restorer | None]] = []
     make: Callable[[list[Any]], Any] | None = None
@@ -214,9 +216,15 @@ def _record_restorer(fields: Sequence[Field]) -> Callable[[Any], Any]:
         if value is None:
             return None
         if make is None:
-            live = [(place, restorer(each.type, each.fields)) for place, each in enumerate(fields) if not each.dropped]
+            live = [
+                (place, restorer(each.type, each.fields, count_fields))
+                for place, each in enumerate(fields)
+                if not each.dropped
+            ]
             known = [field for field in fields if not field.dropped]
             make = record_class(tuple([field.type for field in known]), tuple([field.name for field in known]))
+        if count_fields is not None:
+            count_fields(len(live))
         count = len(value)  # attributes that were added later are missing
         found = [(value[place] if place < count else None, function) for place, function in live]
         return make([item if function is None or item is None else function(item) for item, function in found])

@@ -153,7 +153,7 @@ class HostAdmission:
                 except EXPECTED as error:
                     reply = _Reply(str(error) or repr(error))
             write_frame(writer, msgspec.msgpack.encode(reply))
-        except (asyncio.IncompleteReadError, ValueError, msgspec.MsgspecError) as error:
+        except (asyncio.IncompleteReadError, ValueError, RecursionError, msgspec.MsgspecError) as error:
             logger.debug("dropped a request to join: %r", error)
         finally:
             writer.close()

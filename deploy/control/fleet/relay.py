@@ -22,12 +22,13 @@ import msgspec
 
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.host_keys import RELAY
-from deploy.control.fleet.links import Links
+from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Node
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import BUSY_SHARES, Client
 from deploy.control.service.clusters import Cluster, ClusterStore, cluster_of, peer_endpoint
+from deploy.control.service.relay_slots import RelaySlots
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor, not_active
 from deploy.server.node.file_limits import descriptor_limit
@@ -45,6 +46,9 @@ WEIGHT_MIN = 0.25
 """A node gets new clients in proportion to this plus its idle share. Loads lag, so the idlest must not get all."""
 _CHUNK_BYTES = 256 << 10
 _CANCEL = Kind[tuple[int, int], None]("cancel")
+_Login = tuple[str, str, int]
+"""The identifier of a node, and the address and port of its client."""
+_LOGGED_IN = Kind[_Login, bool]("logged in")
 
 
 class Relay:
@@ -83,6 +87,11 @@ class Relay:
         stalled_max = min(STALLED_MAX, self._count_max // 2)
         self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
         self._hosts: dict[asyncio.StreamWriter, str] = {}  # the other host of each relayed connection
+        hint = "Try again later, or raise the service's limit on open files."
+        self._slots = RelaySlots("relayed connections", self._count_max, hint)
+        self._logins: dict[_Login, Callable[[], None]] = {}  # what to do when a relayed client logs in
+        supervisor.on_login = self._note_login
+        links.serve(_LOGGED_IN, self._serve_login)
         self._targets: dict[Callable[[], None], Node] = {}  # by the function that ends a connection to them
         links.endpoint.serve(_CANCEL, lambda _, key, __: supervisor.cancel(*key))
         links.on_change.append(self._drop_orphans)
@@ -156,7 +165,7 @@ class Relay:
             frame = await asyncio.wait_for(read_frame(reader), self._settings.wake_seconds_max)
             host, identifier, message = msgspec.msgpack.decode(frame, type=tuple[str, str, Client])
             try:
-                with self._counted(writer, host, identifier):
+                with self._counted(writer, host, identifier, message, is_member_host=True):
                     await asyncio.wait_for(self.caught_up.wait(), self._settings.wake_seconds_max)
                     await self._supervisor.hand_over(identifier, there, message)
                     there.close()
@@ -234,7 +243,7 @@ class Relay:
                             )
                     closing.callback(writer.close)
                     closing.enter_context(self._watched(node, writer.transport.abort))
-                    closing.enter_context(self._counted(writer, host.name, node.identifier))
+                    closing.enter_context(self._counted(writer, host.name, node.identifier, message))
                     write_frame(writer, msgspec.msgpack.encode((self._links.name, node.identifier, message)))
                     if refusal := await read_frame(reader):
                         sqlstate, text, hint = msgspec.msgpack.decode(refusal)
@@ -249,17 +258,42 @@ class Relay:
         return True
 
     @contextlib.contextmanager
-    def _counted(self, writer: asyncio.StreamWriter, host: str, identifier: str) -> Iterator[None]:
-        if len(self._hosts) >= self._count_max:
-            hint = "Try again later, or raise the service's limit on open files."
-            raise SqlError("53300", "unable to accept connection, the host relays too many connections", hint=hint)
-        release = self.accounts.take_connection("relayed connections", self._count_max, cluster_of(identifier))
-        self._hosts[writer] = host
-        try:
-            yield
-        finally:
-            del self._hosts[writer]
-            release()
+    def _counted(
+        self, writer: asyncio.StreamWriter, host: str, identifier: str, client: Client, *, is_member_host: bool = False
+    ) -> Iterator[None]:
+        """Give a connection a slot. Its bytes are encrypted, so both hosts learn of its login from the node."""
+        key, abort = (identifier, client.address, client.port), writer.transport.abort
+
+        def on_login() -> None:
+            try:
+                log_in()
+            except SqlError:  # sessions have taken the account's last slots since this client connected
+                abort()
+            if is_member_host:
+                self._tasks.spawn(self._report_login(host, key))
+
+        with self._slots.holding(self.accounts, cluster_of(identifier), client.address, abort) as log_in:
+            if client.move is not None:
+                log_in()
+            self._hosts[writer], self._logins[key] = host, on_login
+            try:
+                yield
+            finally:
+                del self._hosts[writer]
+                if self._logins.get(key) is on_login:
+                    del self._logins[key]
+
+    def _note_login(self, identifier: str, address: str, port: int) -> None:
+        if (on_login := self._logins.pop((identifier, address, port), None)) is not None:
+            on_login()
+
+    async def _report_login(self, host: str, login: _Login) -> None:
+        with contextlib.suppress(Unavailable):  # the client's address then keeps paying on that host
+            await self._links.call(host, _LOGGED_IN, login)
+
+    async def _serve_login(self, login: _Login) -> bool:
+        self._note_login(*login)
+        return True
 
     @contextlib.contextmanager
     def _watched(self, node: Node, end: Callable[[], None]) -> Iterator[None]:

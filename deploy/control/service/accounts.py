@@ -2,6 +2,9 @@
 
 An account exists as soon as it has an access key or a cluster. It has a record only if the operator has set a quota.
 The default shares apply only while there are several accounts.
+
+An account pays only for clients that have logged in, and for calls that it has signed. Until then the source address
+pays (`relay_slots`, `journal.pending_connections`).
 """
 
 from __future__ import annotations
@@ -10,35 +13,42 @@ import asyncio
 import contextlib
 import math
 import time
+import types
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
-from typing import Annotated, Protocol
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Annotated, Any, Protocol, TypeVar
 
 import msgspec
 
 from deploy.control.service.model import ApiError, over_quota
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.tables import Table, TableCache
+from deploy.server.allowances import Allowances
 from frontend.errors import SqlError
 from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
 
 CALLS_PER_SECOND = 100
 CALLS_BURST_SECONDS = 10
+CPU_SECONDS_PER_CALL = 0.0025
+"""An account's calls may use this much CPU time for each call that it may make: by default a quarter of a core."""
 CHANGED_BYTES_PER_SECOND = 4 << 10
 """The rate at which an account's calls on one host may write to a fleet's system cluster."""
 CHANGES_BURST_SECONDS = 1000
 RECOUNT_SECONDS = 1.0
 HINT = "The operator can change that with `boreal fleet quota`."
 
+Result = TypeVar("Result")
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)] | None
 
 
-class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The limits of one account. None means the default. docs/guides/serve.md describes them."""
 
     bytes: _Count = None
     clusters: _Count = None
+    backup_bytes: _Count = None
     awake_clusters: _Count = None
     connections: _Count = None
     calls_per_second: Annotated[int, msgspec.Meta(ge=1, le=1_000_000)] | None = None
@@ -56,6 +66,8 @@ class Size(msgspec.Struct, frozen=True, order=True, array_like=True):
 
 
 QUOTAS = Table("quotas", Quotas)
+BACKUP_QUOTAS = Table("backup quota", int)
+"""`Quotas.backup_bytes`. Hosts of release 0.2.0 cannot read a record of `QUOTAS` that has this field."""
 SIZES = Table("size", Size)
 """The sizes that have been billed, by `Cluster.journal_key`."""
 
@@ -75,27 +87,6 @@ class _Cluster(Protocol):
     def origin(self) -> tuple[str, int]: ...
 
 
-@dataclass
-class _Rate:
-    """A token bucket, kept as the monotonic time at which it is full again."""
-
-    burst_seconds: float
-    full_at: float = 0.0
-
-    def take(self, seconds: float, refusal: str) -> None:
-        now = time.monotonic()
-        if self.full_at > now + self.burst_seconds:
-            raise ApiError("ThrottlingException", f"{refusal}: try again later")
-        self.full_at = max(self.full_at, now) + seconds
-
-
-@dataclass
-class _Calls:
-    rate: _Rate = field(default_factory=lambda: _Rate(CALLS_BURST_SECONDS))
-    changes: _Rate = field(default_factory=lambda: _Rate(CHANGES_BURST_SECONDS))
-    queue: asyncio.Lock = field(default_factory=asyncio.Lock)
-
-
 class Accounts:
     """Decides on one host what each account may take.
 
@@ -113,7 +104,11 @@ class Accounts:
         self._keys = AccessKeys(settings.access_keys_file)
         self._count, self._counted_at = 1, -math.inf
         self._slots: defaultdict[str, Counter[str]] = defaultdict(Counter)
-        self._calls: defaultdict[str, _Calls] = defaultdict(_Calls)
+        self._calls, self._cpu = Allowances(CALLS_BURST_SECONDS), Allowances(CALLS_BURST_SECONDS)
+        self._changes = Allowances(CHANGES_BURST_SECONDS)
+        self._queues: defaultdict[tuple[str, str], asyncio.Lock] = defaultdict(asyncio.Lock)  # by purpose and account
+        self._starting = asyncio.Lock()
+        self._thread = ThreadPoolExecutor(1)  # tenants' work must not occupy the threads that save changes
         self._acting: dict[object, str] = {}  # by task
 
     def all(self) -> set[str]:
@@ -126,7 +121,8 @@ class Accounts:
 
     def quotas(self, account: str) -> Quotas:
         """Return what the operator has set for an account."""
-        return self.read(QUOTAS).get(account) or Quotas()
+        quotas, backup_bytes = self.read(QUOTAS).get(account) or Quotas(), self.read(BACKUP_QUOTAS).get(account)
+        return quotas if backup_bytes is None else msgspec.structs.replace(quotas, backup_bytes=backup_bytes)
 
     def is_limited(self, account: str) -> bool:
         """Check whether an account's share is less than the whole."""
@@ -203,13 +199,80 @@ class Accounts:
         if not self._has_slot("calls", capacity, account):
             raise ApiError("ThrottlingException", "too many calls are already in progress: try again")
         if rate := self.quotas(account).calls_per_second or CALLS_PER_SECOND * self.is_limited(account):
-            self._calls[account].rate.take(1 / rate, f"account {account} may make {rate} calls per second")
+            _require(self._calls, account, f"account {account} may make {rate} calls per second")
+            self._calls.charge(account, 1, rate)
+        self._require_cpu(account)
         self._slots["calls"][account] += 1
         try:
             with self.acting_for(account):
                 yield
         finally:
             self._slots["calls"][account] -= 1
+
+    def queue(self, purpose: str, account: str) -> asyncio.Lock:
+        """Return an account's own lock in front of a shared queue, which then has one waiter from each account."""
+        return self._queues[purpose, account]
+
+    async def take_turn(self, account: str) -> None:
+        """Wait until a call may start. One starts in each event loop iteration, and the accounts alternate.
+
+        Raise ThrottlingException if the account's earlier calls have used up its CPU time.
+        """
+        async with self.queue("start", account), self._starting:
+            await asyncio.sleep(0)
+        self._require_cpu(account)
+
+    @types.coroutine
+    def metered(self, payer: Callable[[], str | None], work: Awaitable[Result]) -> Generator[Any, Any, Result]:
+        """Await `work`, and charge the CPU time of each of its steps on the event loop to the account `payer()`."""
+        steps = work.__await__()
+        resume: Callable[[], object] = steps.__next__
+        while True:
+            began = time.thread_time()
+            try:
+                awaited = resume()
+            except StopIteration as end:
+                result: Result = end.value
+                return result
+            finally:
+                if account := payer():
+                    self._charge_cpu(account, time.thread_time() - began)
+            try:
+                yield awaited
+                resume = steps.__next__
+            except BaseException as error:  # a cancellation belongs to the work
+                resume = partial(steps.throw, error)
+
+    async def compute(self, account: str, work: Callable[[], Result]) -> Result:
+        """Run slow work in a thread, and charge its CPU time to an account.
+
+        Each account has at most one piece of work in the thread's queue, so the accounts alternate. Raise
+        ThrottlingException if the account has used up its CPU time.
+        """
+        seconds = 0.0
+
+        def timed() -> Result:
+            nonlocal seconds
+            began = time.thread_time()
+            try:
+                return work()
+            finally:
+                seconds = time.thread_time() - began
+
+        async with self.queue("compute", account):
+            self._require_cpu(account)
+            try:
+                return await asyncio.wrap_future(self._thread.submit(timed))
+            finally:
+                self._charge_cpu(account, seconds)
+
+    def _charge_cpu(self, account: str, seconds: float) -> None:
+        if self.is_limited(account):
+            rate = max(self.quotas(account).calls_per_second or 0, CALLS_PER_SECOND)
+            self._cpu.charge(account, seconds, rate * CPU_SECONDS_PER_CALL)
+
+    def _require_cpu(self, account: str) -> None:
+        _require(self._cpu, account, f"the calls of account {account} have used too much CPU time")
 
     @contextlib.contextmanager
     def acting_for(self, account: str) -> Iterator[None]:
@@ -222,10 +285,15 @@ class Accounts:
 
     def change_queue(self) -> asyncio.Lock:
         """Return the lock at which the changes of the current task's account wait. The host's own have one too."""
-        return self._calls[self._acting.get(asyncio.current_task(), "")].queue
+        return self.queue("change", self._acting.get(asyncio.current_task(), ""))
 
     def charge_change(self, size_bytes: int) -> None:
         """Count bytes that the current task is about to commit, or raise ThrottlingException."""
         if (account := self._acting.get(asyncio.current_task())) and self.is_limited(account):
-            refusal = f"account {account} has changed too many or too large records"
-            self._calls[account].changes.take(size_bytes / CHANGED_BYTES_PER_SECOND, refusal)
+            _require(self._changes, account, f"account {account} has changed too many or too large records")
+            self._changes.charge(account, size_bytes, CHANGED_BYTES_PER_SECOND)
+
+
+def _require(allowances: Allowances, account: str, refusal: str) -> None:
+    if allowances.is_exhausted(account):
+        raise ApiError("ThrottlingException", f"{refusal}: try again later")

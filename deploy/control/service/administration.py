@@ -12,7 +12,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import asdict, replace
 
-from deploy.control.service.accounts import QUOTAS, Quotas
+from deploy.control.service.accounts import BACKUP_QUOTAS, QUOTAS, Quotas
 from deploy.control.service.audit import record_action
 from deploy.control.service.bills import PRICES, month_name, month_of
 from deploy.control.service.client import SECONDS_MAX, ServiceError
@@ -23,7 +23,7 @@ from deploy.control.service.metering import Metering
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
 from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.tables import Tables
+from deploy.control.service.tables import Changes, Tables
 from deploy.server.admin.api import SERVICE_SOCKET_NAME
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
 from journal import system
@@ -91,6 +91,11 @@ def administer(directory: Path, request: Request) -> dict[str, Any]:
     return reply
 
 
+def _with_quotas(account: str, fields: dict[str, int | None]) -> Changes:
+    new = msgspec.convert(fields, Quotas)
+    return {(QUOTAS.name, account): replace(new, backup_bytes=None), (BACKUP_QUOTAS.name, account): new.backup_bytes}
+
+
 class Administration:
     """Serves `administer`, and writes an audit entry for each change."""
 
@@ -128,18 +133,18 @@ class Administration:
                 full_disk, notes = await self._metering.full_disk(), await self._maintenance.scrub_notes()
                 problems = [*filter(None, [full_disk]), *scrub_problems(notes)]
                 warnings = self._metering.warnings() + self._maintenance.warnings + self._clock.warnings()
-                return {"problems": problems, "warnings": warnings, "scrub": notes}
+                backups = self._metering.backups.used_bytes()
+                return {"problems": problems, "warnings": warnings, "scrub": notes, "backup_bytes": backups}
             case ShowAccounts():
                 return {
-                    key: {"use": use, "quotas": quotas(key)} for key, use in self._metering.use_by_account().items()
+                    key: {"use": use, "quotas": asdict(quotas(key))}
+                    for key, use in self._metering.use_by_account().items()
                 }
             case ChangeCluster(name, identifier):
                 account = (await self._override(identifier, _CHANGES[request.action])).account
                 parameters = {"identifier": identifier}
             case SetQuotas(account, parameters):
-                await self._tables.change(
-                    lambda: {(QUOTAS.name, account): msgspec.convert(asdict(quotas(account)) | parameters, Quotas)}
-                )
+                await self._tables.change(lambda: _with_quotas(account, asdict(quotas(account)) | parameters))
             case SetPrices(prices):
                 await self._tables.change(lambda: {(PRICES.name, month_name(month_of(trusted_time()))): prices})
                 parameters = asdict(prices)

@@ -38,10 +38,11 @@ from deploy.control.service.operations import Caller, Response
 from deploy.control.service.protocols import action_of, decode_form, query_error_code, to_xml
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
-from frontend.http.app import request_logger
+from frontend.http.app import refuse_malformed, request_logger
 from frontend.http.connections import CONNECTIONS, HttpConnections
 from frontend.http.lazy_listener import BACKLOG
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
+from frontend.wire.auth.policies import InvalidPolicy, parse_policy
 from frontend.wire.auth.sigv4 import InvalidSignature, verify_request
 from frontend.wire.tls import ServerTls
 
@@ -111,7 +112,8 @@ async def serve_api(
     application = web.Application(client_max_size=BODY_BYTES_MAX)
     connections.install(application)
     console = ServiceConsole(settings, supervisor, connections)
-    application.router.add_routes([*console.routes, *routes])
+    for route in (*console.routes, *routes):
+        application.router.add_get(route.path, partial(refuse_malformed, handler=route.handler))
     application.router.add_get("/ready/{identifier:[a-z0-9]{26}}", partial(_ready, supervisor))
     application.on_shutdown.append(console.close)
     dsql = AwsService("dsql", ALL_OPERATIONS, operations.call)
@@ -150,7 +152,6 @@ class _Handler:
         self._audit = audit
         self._accounts = accounts
         self._minute, self._polls = 0.0, set[bytes]()
-        self._turn = asyncio.Lock()
 
     async def handle_other(self, services: Sequence[AwsService], request: web.Request) -> web.Response:
         """Handle a request that has no route, for the service that its signature names."""
@@ -164,6 +165,10 @@ class _Handler:
         region, agent = next(signed_for, self._settings.region), _bounded(request.headers.get("User-Agent", ""))
         entry = Entry.now(f"{service.name}.amazonaws.com", name, region, request.remote or "", agent)
         entry.read_only, entry.request_parameters = request.method == "GET", {"path": _bounded(request.path)}
+        # The entry names the account as soon as the signature has been checked.
+        return await self._accounts.metered(partial(_account_in, entry), self._respond(service, name, request, entry))
+
+    async def _respond(self, service: AwsService, name: str, request: web.Request, entry: Entry) -> web.Response:
         status, headers = 200, {"x-amzn-RequestId": entry.request_id, "Cache-Control": "no-store"}
         owners = set[str]()
         try:
@@ -223,11 +228,23 @@ class _Handler:
         with self._accounts.calling(key.account, CALLS_MAX):
             # Otherwise a slow call would count as an idle connection, which other callers could evict.
             request.app[CONNECTIONS].mark_authenticated(request, lambda: None)
-            async with self._turn:  # one call starts per iteration, or hundreds of large policies would stall routing
-                await asyncio.sleep(0)
+            await self._accounts.take_turn(key.account)
+            if policy := getattr(decoded, "policy", None):  # the operation then finds it in the parser's cache
+                await self._accounts.compute(key.account, partial(_check_policy, policy))
             return await service.call(
                 decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships, owners=owners)
             )
+
+
+def _account_in(entry: Entry) -> str | None:
+    return entry.user_identity.account_id if entry.user_identity else None
+
+
+def _check_policy(policy: str) -> None:
+    try:
+        parse_policy(policy)
+    except InvalidPolicy as error:
+        raise invalid(str(error)) from error
 
 
 def _encode(service: AwsService, entry: Entry, response: Response) -> tuple[bytes, str]:
@@ -252,7 +269,8 @@ def _as_api_error(error: Exception, entry: Entry) -> ApiError:
         return error
     if isinstance(error, InvalidSignature):
         return ApiError(error.code, str(error))
-    logger.error("%s failed (request %s)", entry.event_name, entry.request_id, exc_info=error)
+    payer = {"address": entry.source_address} if entry.user_identity is None else {}
+    logger.error("%s failed (request %s)", entry.event_name, entry.request_id, exc_info=error, extra=payer)
     return ApiError("InternalServerException", f"the call failed: see request {entry.request_id} in the service's log")
 
 

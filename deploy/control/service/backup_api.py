@@ -15,7 +15,9 @@ from msgspec import Meta, field
 from msgspec.structs import replace
 
 from deploy.control.service import model
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.api import AwsService, Calls
+from deploy.control.service.backup_shares import BackupShares
 from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DAY_SECONDS, BackupSource, Cluster, new_identifier
 from deploy.control.service.model import ApiError, Arn, ClientToken, Name, Operation, Shape
@@ -98,9 +100,12 @@ class _JobFilter(_Filter, frozen=True):
     state: Name | None = None
 
 
-def backup_service(settings: ServiceSettings, calls: Calls, scope: BackupScope) -> AwsService:
+def backup_service(
+    settings: ServiceSettings, calls: Calls, scope: BackupScope, shares: BackupShares, accounts: Accounts
+) -> AwsService:
     """Return the service for the API port."""
-    api, points = _BackupApi(settings, calls, scope), "/backup-vaults/{backupVaultName}/recovery-points/"
+    api = _BackupApi(settings, calls, scope, shares, accounts)
+    points = "/backup-vaults/{backupVaultName}/recovery-points/"
     routes: dict[str, tuple[str, str, type[Shape], Callable[[Any, Caller], Awaitable[Response]]]] = {
         "CreateBackupVault": ("PUT", "/backup-vaults/{backupVaultName}", _CreateVault, api.create_vault),
         "StartBackupJob": ("PUT", "/backup-jobs", _StartBackup, api.start_backup),
@@ -130,7 +135,11 @@ def backup_service(settings: ServiceSettings, calls: Calls, scope: BackupScope) 
 
 
 class _BackupApi:
-    def __init__(self, settings: ServiceSettings, calls: Calls, scope: BackupScope) -> None:
+    def __init__(
+        self, settings: ServiceSettings, calls: Calls, scope: BackupScope, shares: BackupShares, accounts: Accounts
+    ) -> None:
+        self._shares = shares
+        self._accounts = accounts
         self._settings = settings
         self._calls = calls
         self._scope = scope
@@ -224,7 +233,10 @@ class _BackupApi:
                 role_arn=request.iam_role_arn,
                 creation=receipt,
                 expires_at=now + days * DAY_SECONDS if days else None,
+                size_bytes=self._accounts.size(group[0].identifier).size_bytes,  # what it counts as until it is taken
             )
+            if refusal := self._shares.refusal(point, self._scope.tables.read(POINTS).values()):
+                raise ApiError("LimitExceededException", refusal)
             response.update(self._describe(point, caller))
             return {(POINTS.name, identifier): point}
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -31,6 +32,7 @@ from deploy.control.service.background_commands import (
     run_command,
     write_outcome,
 )
+from deploy.control.service.backup_shares import BackupShares
 from deploy.control.service.channel import Upload
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
@@ -48,6 +50,7 @@ from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read
 from deploy.server.backup.target import BackupError, open_target
 from journal.errors import BorealError
 from journal.process_time import expiry_time, trusted_time
+from journal.raft.free_space import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
@@ -62,6 +65,10 @@ RETRY_SECONDS = 5.0
 UPLOAD_SECONDS = 60.0
 """How long a node may upload after the host has last confirmed that the target is the right one."""
 LAG_RETRY_SECONDS = 30.0
+MEASURE_PAUSE_FACTOR = 100
+"""A running cluster whose account has a limit has its folder listed again after this multiple of a listing's time."""
+GROWTH_BYTES_MIN = 256 << 10
+"""A folder's record is updated when its size has changed by this much, and by a 64th."""
 _KIND = "backup"
 _INCOMPLETE = "the cluster was deleted without a last backup, so its last commits may be missing"
 Result = TypeVar("Result")
@@ -146,6 +153,16 @@ def _reaches(position: int, target: EncryptingTarget) -> bool:
     return reaches_by_range(read_listing(target.items("")), position)
 
 
+def _byte_count(point: RecoveryPoint | None, listed: Contents | None) -> int | None:
+    """Return the size to record for a growing backup. A small change is not worth a commit."""
+    known = point.byte_count if point else None
+    if listed is None:
+        return known
+    size_bytes = sum(listed.sizes.values())
+    is_close = known is not None and abs(size_bytes - known) < max(GROWTH_BYTES_MIN, known // 64)
+    return known if is_close else size_bytes
+
+
 class _Job(NamedTuple):
     is_requested: bool
     owner: str
@@ -160,19 +177,26 @@ class Backups:
     """
 
     def __init__(
-        self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor, scope: BackupScope
+        self,
+        settings: ServiceSettings,
+        store: ClusterStore,
+        supervisor: Supervisor,
+        scope: BackupScope,
+        shares: BackupShares,
     ) -> None:
+        self.shares = shares
         self.latest: dict[str, Backup] = {}
         self.checks: dict[str, Check] = {}
         self._settings = settings
         self._store = store
         self._supervisor = supervisor
         self._scope = scope
-        self._threads = ThreadPoolExecutor(2 * JOBS_MAX + 1)  # a silent bucket must not block the threads that save
+        self._threads = ThreadPoolExecutor(2 * JOBS_MAX + 2)  # a silent bucket must not block the threads that save
         self._errors: dict[str, str] = {}
         self._warnings: dict[tuple[str, str], str] = {}  # by cluster and command
         self._jobs: dict[str, _Job] = {}
         self._watched: dict[str, Cluster] = {}  # the members in charge that have run since their last check
+        self._measured: dict[str, tuple[float, float]] = {}  # the monotonic end of the last listing, and its seconds
         self._storage_nodes: list[Cluster] = []
         self._refused: set[str] = set()
         self._removal_pause_seconds = RETRY_SECONDS
@@ -196,6 +220,7 @@ class Backups:
         async with asyncio.TaskGroup() as tasks:
             if settings.backup_target:
                 tasks.create_task(self._allow_uploads())
+                tasks.create_task(self._count_bytes())
             while True:
                 now, points = time.monotonic(), self._scope.tables.read(POINTS).values()
                 requested = {each.key for each in points if each.status == "CREATING"}
@@ -206,7 +231,15 @@ class Backups:
                 self._storage_nodes = [each for each in self._store.all() if each.is_storage_node]
                 wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
                 records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}
-                for known in (self.latest, self._errors, self._watched, self.checks, erasures, checked_at):
+                for known in (
+                    self.latest,
+                    self._errors,
+                    self._watched,
+                    self.checks,
+                    self._measured,
+                    erasures,
+                    checked_at,
+                ):
                     for key in known.keys() - records.keys():
                         del known[key]
                 self._warnings = {each: message for each, message in self._warnings.items() if each[0] in records}
@@ -217,7 +250,7 @@ class Backups:
                     if self._supervisor.is_awake(record.identifier):
                         erased_us = read_erasure(self._store.directory(record.identifier))
                         self._watched[key] = record
-                    if key in self._watched and self._needs_help(record):
+                    if key in self._watched and (self._needs_help(record) or self._must_measure(record)):
                         checked_at.pop(key, None)
                     job = _Job(key in requested or erased_us != erasures.get(key, 0), record.owner)
                     is_due = checked_at.get(key, due_at) <= due_at and time.monotonic() < now + pause_seconds
@@ -230,6 +263,30 @@ class Backups:
                     self._jobs[""] = _Job(False, "")
                     tasks.create_task(self._run_job("", self._remove_deleted()))
                 await asyncio.sleep(pause_seconds)
+
+    async def _count_bytes(self) -> None:
+        while True:
+            self.shares.update(await asyncio.wrap_future(self._threads.submit(self.shares.read_free_bytes)))
+            if self._scope.keeps_target():
+                self.shares.bill()
+            await asyncio.sleep(POLL_SECONDS * max(1, len(self._scope.tables.read(POINTS)) / CLUSTERS_PER_POLL))
+
+    def _must_measure(self, record: Cluster) -> bool:
+        """Check whether it is time to list a cluster's own folder, to which its member keeps adding."""
+        key, pause_seconds = record.journal_key, self._settings.backup_seconds
+        if key not in self.latest or self.latest[key].has_failed:
+            return False
+        ended_at, seconds = self._measured.get(key, (-math.inf, 0.0))
+        if self._supervisor.is_awake(record.identifier) and self.shares.limit_bytes(record.account) < UNLIMITED:
+            pause_seconds = min(max(POLL_SECONDS, MEASURE_PAUSE_FACTOR * seconds), pause_seconds)
+        return time.monotonic() >= ended_at + pause_seconds
+
+    async def _measure(self, record: Cluster) -> Contents:
+        began = time.monotonic()
+        self._measured[record.journal_key] = began, LISTING_SECONDS_MAX  # a failure is not retried at once
+        items = await self._in_folder(record.backup_folder, lambda target: target.items(""))
+        self._measured[record.journal_key] = time.monotonic(), time.monotonic() - began
+        return Contents({item.name: item.byte_count for item in items})
 
     async def _allow_uploads(self) -> None:
         until: dict[str, float] = {}
@@ -302,7 +359,7 @@ class Backups:
         elif self._settings.backup_target and (directory / DATA_NAME).exists():
             # The node remembers only its latest target, which an erasure must find to be the scheduled one.
             await self._take_scheduled(record, is_forced=bool(requested))
-            await self._record(record)
+            await self._record(record, await self._measure(record) if self._must_measure(record) else None)
 
     async def _in_folder(self, folder: str, work: Callable[[EncryptingTarget], Result]) -> Result:
         address = self._address(folder)
@@ -415,7 +472,12 @@ class Backups:
             erased_us, objects = read_erasure(directory), await self._take(record, point.folder)
             return replace(point, status="COMPLETED", erased_us=erased_us, byte_count=sum(objects.sizes.values()))
 
-        new = await self._with_all_commits(record, take)
+        # The size of the tables was only an estimate, so the account's earlier requests may have taken more.
+        ended = [each for each in self._scope.tables.read(POINTS).values() if each.status != "CREATING"]
+        if refusal := self.shares.refusal(point, ended):
+            new: RecoveryPoint | None = replace(point, status="FAILED", message=refusal, byte_count=0)
+        else:
+            new = await self._with_all_commits(record, take)
         done = replace(
             new or replace(point, status="FAILED", message="the service's log says why"),
             target=settings.backup_address,
@@ -460,8 +522,11 @@ class Backups:
         finally:  # a full disk can store no record until the cluster is gone
             await self._scope.finish_deletion(key)
 
-    async def _record(self, record: Cluster) -> None:
-        """Record the scheduled backup, and apply the cluster's latest policies and erasure to all its backups."""
+    async def _record(self, record: Cluster, listed: Contents | None = None) -> None:
+        """Record the scheduled backup, and apply the cluster's latest policies and erasure to all its backups.
+
+        `listed` is what its folder has now, if that is known.
+        """
         key, settings, tables, now = record.journal_key, self._settings, self._scope.tables, trusted_time()
         directory, folder = self._store.directory(record.identifier), record.backup_folder
         last, erased_us, name = read_outcome(directory, _KIND), read_erasure(directory), folder.rpartition("/")[2]
@@ -475,7 +540,7 @@ class Backups:
                 return {}
             points = tables.read(POINTS)
             own = points.get(name)
-            if last.objects.has_events and self._scope.is_in_charge(record):
+            if (listed or last.objects).has_events and self._scope.is_in_charge(record):
                 own = RecoveryPoint(
                     identifier=name,
                     key=key,
@@ -485,6 +550,9 @@ class Backups:
                     created_at=own.created_at if own else now,
                     status="COMPLETED",
                     is_growing=True,
+                    byte_count=_byte_count(
+                        own, last.objects if record.awaits_backup or not (own or listed) else listed
+                    ),
                     size_bytes=self._store.accounts.size(key).size_bytes if record.awaits_backup else 0,
                     erased_us=max(last.erased_us, own.erased_us if own else 0),
                     needs_secret_key=bool(settings.backup_encrypt_to),

@@ -26,6 +26,8 @@ SKEW_SECONDS_MAX = 3600
 CLUSTERS_MAX = 100
 """How many clusters are named in an account's month. Further ones count as `OTHER`."""
 OTHER = "(other)"
+BACKUPS = "(backups)/"
+"""With an account appended, the key in `SIZES` of that account's bytes in the backup target."""
 KINDS = ("compute_dpu", "read_dpu", "write_dpu", "multi_region_write_dpu", "stream_dpu")
 DELETED_TS = 1 << 62
 """The `Size.commit_ts` that records a cluster's deletion."""
@@ -124,7 +126,8 @@ class Books:
 
     def _resize(self, key: str, new: Size) -> None:
         """Apply a size unless a later one is known. Every replica reports, and a host may do so days later."""
-        old, is_deleted = self._get(SIZES, key) or Size(), key not in self._accounts.clusters
+        old = self._get(SIZES, key) or Size()
+        is_deleted = key not in self._accounts.clusters and not key.startswith(BACKUPS)
         if new > old and is_deleted == (new.commit_ts == DELETED_TS):
             if old.at < new.at + SKEW_SECONDS_MAX:  # one wrong clock must not postpone all later changes
                 new = replace(new, at=max(new.at, old.at))

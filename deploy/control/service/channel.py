@@ -259,6 +259,13 @@ class Stopping(msgspec.Struct, frozen=True):
     """The cluster takes no more clients."""
 
 
+class LoggedIn(msgspec.Struct, frozen=True):
+    """A `Client` has logged in, so its cluster's account pays for it from now on."""
+
+    address: Label
+    port: int
+
+
 class Locked(msgspec.Struct, frozen=True):
     """The node cannot start, because its KMS key is inaccessible."""
 
@@ -275,7 +282,7 @@ class Stopped(msgspec.Struct, frozen=True):
 
 Message = (
     Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Leave | Shed | Move
-    | Forked | Status | Activity | Stopping | Locked | Stopped
+    | Forked | Status | Activity | Stopping | Locked | LoggedIn | Stopped
     | StreamOrders | Grant | StreamReport | GrantWanted | Limits | Metered | Upload
 )  # fmt: skip
 _FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind is not Start}

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
 
+from deploy.control.service.accounts import Accounts
 from deploy.control.service.api import AwsService
 from deploy.control.service.audit import AuditLog
 from deploy.control.service.audit_store import AuditStore, StoredEntry
@@ -54,9 +54,8 @@ class LookupEvents(PascalShape, frozen=True):
     next_token: Annotated[str, Meta(pattern=r"^[0-9]{1,18}-[0-9A-F]{16}-[0-9]{1,18}\Z")] | None = None
 
 
-def cloudtrail(audit: AuditLog) -> AwsService:
+def cloudtrail(audit: AuditLog, accounts: Accounts) -> AwsService:
     """Return the service."""
-    one_at_a_time = asyncio.Lock()  # lookups must not occupy the threads that save changes
 
     async def call(request: LookupEvents, caller: Caller) -> Response:
         caller.require("LookupEvents", f"arn:aws:cloudtrail:{caller.region}:{caller.key.account}:*")
@@ -64,8 +63,8 @@ def cloudtrail(audit: AuditLog) -> AwsService:
             raise ApiError("InvalidTimeRangeException", "StartTime is later than EndTime")
         if audit.copies is not None and request.next_token is None:
             await audit.copies.gather()
-        async with one_at_a_time:
-            return await asyncio.to_thread(_look_up, audit.store, request, caller.key.account)
+        account = caller.key.account
+        return await accounts.compute(account, lambda: _look_up(audit.store, request, account))
 
     return AwsService("cloudtrail", posted(LookupEvents), call, "json")
 

@@ -25,6 +25,7 @@ import os
 import signal
 import time
 from collections.abc import Coroutine, Iterator
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -38,6 +39,7 @@ from deploy.control.service.channel import (
     Leave,
     Limits,
     Locked,
+    LoggedIn,
     Move,
     PeerSocket,
     Reload,
@@ -121,7 +123,7 @@ OOM_SCORE_ADJUSTMENT = 500
 
 def run_cluster(start: Start, channel: Channel) -> NoReturn:
     """Run a cluster in this newly forked process until it sleeps or is stopped, and exit."""
-    prepare_process(start.config, cluster=start.config.cluster_id)
+    prepare_process(start.config, is_shared=True, cluster=start.config.cluster_id)
     with contextlib.suppress(OSError):  # a sandbox may forbid it
         # When memory runs out, the kernel should kill one cluster and not the service with all of them.
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))
@@ -469,6 +471,9 @@ class _ClusterProcess:
         while 2 * len(pending) >= pending.count_max and time.monotonic() < self._login_at + LOGIN_SECONDS:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(POLL_SECONDS[0])
 
+    def _report_login(self, client: Client) -> None:
+        self._channel.offer(LoggedIn(client.address, client.port))  # if it is lost, the client's address keeps paying
+
     async def _receive(self) -> None:
         while True:
             message, client = await self._channel.receive()
@@ -496,7 +501,7 @@ class _ClusterProcess:
                 case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
                     await self._wait_for_login_slot()
                     try:
-                        await self._node.adopt(client, message)
+                        await self._node.adopt(client, message, partial(self._report_login, message))
                     except OSError as error:
                         logger.info("a client left before it could be served: %s", error)
                         client.close()

@@ -13,13 +13,14 @@ import logging
 import secrets
 import sqlite3
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
 from deploy.control.service import model
 from deploy.control.service.accounts import SIZES, Size
 from deploy.control.service.bills import (
+    BACKUPS,
     DELETED_TS,
     MONTHS_KEPT,
     NO_WORK,
@@ -98,11 +99,23 @@ class Ledger:
         if commit_ts >= self._accounts.size(key).commit_ts:
             self._accounts.sizes[key] = self._batch().sizes[key] = size
 
+    def set_backup_sizes(self, sizes: Mapping[str, int]) -> None:
+        """Note the bytes of each account in the backup target. An account that is missing has none."""
+        known = {key: size for key, size in self._tables.read(SIZES).items() if key.startswith(BACKUPS)}
+        for batch in self._batches:
+            known |= {key: size for key, size in batch.sizes.items() if key.startswith(BACKUPS)}
+        now = round(trusted_time(), 3)
+        for account in {*sizes, *(size.account for size in known.values())}:
+            old, size_bytes = known.get(BACKUPS + account, Size()), sizes.get(account, 0)
+            if size_bytes != old.size_bytes:
+                self._batch().sizes[BACKUPS + account] = Size(old.commit_ts + 1, now, size_bytes, account)
+
     def batches(self) -> list[Batch]:
         """Return the batches that may not be stored yet, including the deletions up to now."""
         sizes = self._tables.read(SIZES)
         for key in sizes.keys() - self._accounts.clusters.keys():
-            if not any(each.sizes.get(key, Size()).commit_ts == DELETED_TS for each in self._batches):
+            is_noted = any(each.sizes.get(key, Size()).commit_ts == DELETED_TS for each in self._batches)
+            if not (is_noted or key.startswith(BACKUPS)):
                 self._batch().sizes[key] = Size(DELETED_TS, trusted_time(), 0, sizes[key].account)
         return self._batches
 

@@ -25,6 +25,7 @@ from deploy.control.service.background_commands import (
     run_command,
     write_outcome,
 )
+from deploy.control.service.backup_shares import BackupShares
 from deploy.control.service.backups import Backup, Backups, BackupScope
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
 from deploy.control.service.settings import ServiceSettings
@@ -74,7 +75,7 @@ class Maintenance:
             f"the {kind} of {len(errors)} cluster(s) has failed, such as {min(errors)}: {errors[min(errors)]}"
             for kind, errors in (("backup", self._backups.errors if self._backups else {}), (_KIND, self._errors))
             if errors
-        ]
+        ] + (self._backups.shares.warnings() if self._backups else [])
 
     @property
     def damaged(self) -> set[str]:
@@ -99,9 +100,9 @@ class Maintenance:
             read_at["archive"] = max(read_at.get("archive", 0), int(checks[cluster.journal_key].read_at))
         return ScrubNote(read_at, tuple(place for place in note.troubled if place not in verified))
 
-    async def run(self, scope: BackupScope) -> None:
+    async def run(self, scope: BackupScope, shares: BackupShares) -> None:
         """Work until the task is canceled."""
-        self._backups = Backups(self._settings, self._store, self._supervisor, scope)
+        self._backups = Backups(self._settings, self._store, self._supervisor, scope, shares)
         await asyncio.gather(self._backups.run(), self._verify_all(), asyncio.Event().wait())
 
     async def _verify_all(self) -> None:

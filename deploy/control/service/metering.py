@@ -23,6 +23,7 @@ from pathlib import Path
 import msgspec
 
 from deploy.control.service.accounts import HINT, QUOTAS, Size
+from deploy.control.service.backup_shares import BackupShares
 from deploy.control.service.channel import Limits, Metered
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.ledger import Ledger
@@ -76,6 +77,7 @@ class Metering:
         tables: Tables,
     ) -> None:
         self.ledger = Ledger(settings, store, tables)
+        self.backups = BackupShares(settings, store.accounts, self.ledger)
         self.others: dict[str, dict[str, Use]] = {}
         self.publish: Callable[[dict[str, Use]], None] = lambda _: None
         self._directory = settings.directory
@@ -168,7 +170,7 @@ class Metering:
         earlier, self._own = self._own, {}
         for record in awake:
             key, count = record.journal_key, self._connection_count(record)
-            is_awake, limits = count > 0 or record.identifier in supervisor.demanded, self._disk_limits(record)
+            is_awake, limits = count > 0 or record.identifier in supervisor.in_use, self._disk_limits(record)
             if (other := self._own.get(key)) is not None:  # a host may have a member, a gateway and a storage node
                 count, is_awake = count + other.connection_count, is_awake or other.is_awake
                 limits = _lowest([limits, other.limits])
@@ -246,6 +248,10 @@ class Metering:
         if quotas.bytes is not None:
             others = max(self._stored_bytes[record.account] - self._accounts.size(key).size_bytes, 0)
             found.append(Limits(size_bytes=quotas.bytes - others))
+        if (room_bytes := self.backups.room_bytes(record.account)) < UNLIMITED:
+            found.append(Limits(size_bytes=self._accounts.size(key).size_bytes + room_bytes if room_bytes > 0 else 0))
+        if self._awake_refusal(record):  # its clients were admitted before those of another cluster had logged in
+            found.append(Limits(connections=0))
         if quotas.connections is not None:
             others = sum(use.connection_count for _, use in self._uses(record.account)) - self._connection_count(record)
             found.append(Limits(connections=quotas.connections - max(others, 0)))
@@ -254,16 +260,20 @@ class Metering:
         return _lowest(found)
 
     def _awake(self, account: str) -> set[str]:
-        here = filter(None, map(self._store.get, self._supervisor.demanded))
+        here = filter(None, map(self._store.get, self._supervisor.in_use))
         keys = {each.journal_key for each in here if each.owner == account}
         return keys.union(key for key, use in self._uses(account) if use.is_awake)
 
     def _admit(self, record: Cluster) -> None:
+        if refusal := self._awake_refusal(record):
+            raise SqlError("53300", refusal, hint=HINT)
+
+    def _awake_refusal(self, record: Cluster) -> str:
         if (most := self._accounts.quotas(record.owner).awake_clusters) is not None:
             awake = self._awake(record.account)
             if record.journal_key not in awake and len(awake) >= most:
-                message = f"unable to accept connection, the account may have at most {most} clusters awake"
-                raise SqlError("53300", message, hint=HINT)
+                return f"unable to accept connection, the account may have at most {most} clusters awake"
+        return ""
 
     async def _require_room(self, copy: Cluster) -> None:
         await self.measure()
@@ -278,14 +288,16 @@ class Metering:
         """Return what each account has now, by the name of the quota."""
         accounts = self._accounts
         stored, clusters = accounts.stored_bytes(), Counter(each.account for each in accounts.clusters.values())
+        backups = self.backups.used_bytes()
         return {
             name: {
                 "bytes": stored[name],
+                "backup_bytes": backups[name],
                 "clusters": clusters[name],
                 "awake_clusters": len(self._awake(name)),
                 "connections": sum(use.connection_count for _, use in self._uses(name)),
             }
-            for name in sorted(accounts.all().union(accounts.read(QUOTAS)))
+            for name in sorted(accounts.all().union(accounts.read(QUOTAS), backups))
         }
 
     async def full_disk(self) -> str:

@@ -17,9 +17,11 @@ from aiohttp import web
 from prometheus_client import generate_latest
 from prometheus_client.core import Metric
 
+from deploy.control.service.api import CALLS_MAX
 from deploy.control.service.channel import GAUGES, OPERATOR_GAUGES
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of
 from deploy.control.service.metering import Metering
+from deploy.control.service.model import ApiError
 from deploy.control.service.monitor import Monitor, Sample
 from deploy.control.service.operations import Caller
 from deploy.control.service.settings import ServiceSettings
@@ -83,6 +85,16 @@ class ServiceMetrics:
             caller = self._authenticate(request)
         except HttpError as refusal:
             return refusal.response()
+        accounts, account = self._store.accounts, caller.key.account
+        try:
+            with accounts.calling(account, CALLS_MAX):
+                async with accounts.queue("scrape", account):  # so that the accounts alternate
+                    await accounts.take_turn(account)
+                    return await accounts.metered(lambda: account, self._scrape(request, caller))
+        except ApiError as error:
+            return web.Response(status=error.status, text=f"{error}\n")
+
+    async def _scrape(self, request: web.Request, caller: Caller) -> web.Response:
         async with self._one_at_a_time:
             if request.transport is None:  # the client gave up while it waited
                 return web.Response(status=408)
@@ -92,7 +104,8 @@ class ServiceMetrics:
             for cluster in self._store.all():
                 scrape.add(self._of_node(cluster, caller, is_operator))
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
-            return web.Response(body=await asyncio.to_thread(generate_latest, scrape), content_type="text/plain")
+            body = await self._store.accounts.compute(caller.key.account, lambda: generate_latest(scrape))
+            return web.Response(body=body, content_type="text/plain")
 
     def _of_host(self) -> Iterator[Sample]:
         disk = self.disk

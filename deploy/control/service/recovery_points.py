@@ -59,6 +59,11 @@ class RecoveryPoint(msgspec.Struct, frozen=True, kw_only=True):
     needs_secret_key: bool = False
 
     @property
+    def account(self) -> str:
+        """Return the account that pays for it."""
+        return self.sources[0].account if self.sources else ""
+
+    @property
     def address(self) -> str:
         """Return the argument for `open_target`."""
         return f"{self.target}/{self.folder}"

@@ -20,11 +20,13 @@ import math
 import re
 import socket
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
 from deploy.control.service.channel import Client
+from deploy.control.service.relay_slots import RelaySlots
 from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
@@ -133,12 +135,15 @@ class ClientConnection:
         await self.send(head % (status, len(body)) + body)
         await self.peek(INPUT_BYTES_MAX)  # closing with unread input would reset the connection, and lose the response
 
-    async def relay(self, cluster: socket.socket) -> None:
-        """Copy between the client's TLS session and a non-blocking socket until either side closes."""
+    async def relay(self, cluster: socket.socket, log_in: Callable[[], None]) -> None:
+        """Copy between the client's TLS session and a non-blocking socket until either side closes.
+
+        `log_in` is called before the client learns that its login has succeeded, and may raise SqlError to refuse it.
+        """
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         if system.TCP_KEEPIDLE is not None:
             self.socket.setsockopt(socket.IPPROTO_TCP, system.TCP_KEEPIDLE, DEFAULTS["tcp_keepalives_idle"])
-        pumps = [self._loop.create_task(pump(cluster)) for pump in (self._to_cluster, self._to_client)]
+        pumps = [*map(self._loop.create_task, (self._to_cluster(cluster), self._to_client(cluster, log_in)))]
         try:
             ended, _ = await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -154,7 +159,20 @@ class ClientConnection:
                 await self._loop.sock_sendall(cluster, self.tls.receive(data))
             await asyncio.sleep(0)  # neither call yields while its socket is ready
 
-    async def _to_client(self, cluster: socket.socket) -> None:
+    async def _to_client(self, cluster: socket.socket, log_in: Callable[[], None]) -> None:
+        unsent = b""
+        while not unsent.startswith(messages.AUTHENTICATION_OK):
+            if len(unsent) >= 5 and len(unsent) >= (end := 1 + max(int.from_bytes(unsent[1:5]), 4)):
+                await self.send(unsent[:end])
+                unsent = unsent[end:]
+            elif len(unsent) < _RELAY_BYTES and (data := await self._loop.sock_recv(cluster, _RELAY_BYTES)):
+                unsent += data
+            else:
+                return
+            await asyncio.sleep(0)
+        log_in()
+        await self.send(unsent)
+
         while data := await self._loop.sock_recv(cluster, _RELAY_BYTES):
             await self.send(data)
             await asyncio.sleep(0)
@@ -180,7 +198,8 @@ class Router:
         self._count_max = min(COUNT_MAX, descriptor_limit() // 4)
         self._pending = PendingConnections(self._count_max, ADDRESS_COUNT_MAX, SECONDS_MAX)
         self._waiting = PendingConnections(self._count_max, self._count_max, math.inf)
-        self._relayed_count = 0
+        hint = "Connect to the cluster's endpoint, or try again later."
+        self._relayed = RelaySlots("TLS sessions without a cluster's endpoint", self._count_max // 2, hint)
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self, sockets: Sequence[socket.socket]) -> None:
@@ -269,26 +288,22 @@ class Router:
         await self._finish(connection, packet, refusal)
 
     async def _relay(self, identifier: str, connection: ClientConnection, client: Client) -> None:
-        if self._relayed_count >= self._count_max // 2:
-            message = "unable to accept connection, too many clients use TLS without their cluster's endpoint"
-            raise SqlError("53300", message, hint="Connect to the cluster's endpoint, or try again later.")
-        here, there = socket.socketpair()
+        accounts, (here, there) = self._supervisor.accounts, socket.socketpair()
         self._pending.leave(connection)  # the cluster limits the login from here on
-        self._relayed_count += 1
         try:
-            kind, accounts = "TLS sessions without a cluster's endpoint", self._supervisor.accounts
-            with there, contextlib.ExitStack() as closing:
-                closing.callback(accounts.take_connection(kind, self._count_max // 2, identifier.partition(".")[0]))
-                await self._hand_over(identifier, there, client)
-                there.close()
-                here.setblocking(False)
-                await connection.relay(here)
+            async with asyncio.timeout(None) as eviction:
+                cluster, evict = identifier.partition(".")[0], partial(eviction.reschedule, 0)
+                with self._relayed.holding(accounts, cluster, client.address, evict) as log_in:
+                    await self._hand_over(identifier, there, client)
+                    there.close()
+                    here.setblocking(False)
+                    await connection.relay(here, log_in)
         except SqlError:
             self._pending.enter(connection, client.address)
             raise
         finally:
-            self._relayed_count -= 1
             here.close()
+            there.close()
 
     async def _hand_over(self, name: str, accepted: socket.socket, client: Client) -> None:
         if not name:

@@ -137,7 +137,7 @@ def run_service(
         raise ConfigError(f"{settings.directory} belongs to a fleet: set fleet_host, or start it with its --regions")
     prepare_directory(settings)
     system.raise_file_limit()
-    logs.configure(settings.log_level, settings.log_format)
+    logs.configure(settings.log_level, settings.log_format, is_shared=True)
     environment = public_environment() if settings.isolate_accounts else None
     with lock(settings.directory), contextlib.closing(ForkServer(environment, is_preloaded=is_preloaded)) as forks:
         asyncio.run(_serve(settings, forks, fleet_of, announce, shows_secret=shows_secret))
@@ -242,7 +242,7 @@ async def _serve(
             )
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
-        tasks += [spawn(maintenance.run(scope)), spawn(stacks.run())]
+        tasks += [spawn(maintenance.run(scope, metering.backups)), spawn(stacks.run())]
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
@@ -266,8 +266,8 @@ def _aws_services(stacks: Runner, scope: BackupScope, metering: Metering) -> lis
     return [
         CloudFormation(stacks).service,
         Sts(stacks.keys).service,
-        cloudtrail(stacks.audit),
-        backup_service(stacks.settings, stacks.calls, scope),
+        cloudtrail(stacks.audit, stacks.records.accounts),
+        backup_service(stacks.settings, stacks.calls, scope, metering.backups, stacks.records.accounts),
         AwsService("dsql", BILL_OPERATIONS, metering.ledger.get_bill),
     ]
 

@@ -40,6 +40,7 @@ from deploy.control.service.channel import (
     Leave,
     Limits,
     Locked,
+    LoggedIn,
     Message,
     Metered,
     Move,
@@ -91,6 +92,7 @@ _FULL_RETRY_SECONDS = 0.02
 class _Process(Child):
     owner: str = ""
     has_had_clients: bool = False
+    has_had_logins: bool = False  # since its demand began
     sleep_at: float | None = None
     private_bytes: int = STARTING_BYTES
     demand: Demand = "active"
@@ -179,6 +181,7 @@ class Supervisor:
         demanded: The identifiers of the local nodes that have demand.
         destinations: Where the sessions go that leave a node.
         on_demand: Called after `demanded` has changed.
+        on_login: Called with the identifier of a node, and the address and port of a client that has logged in.
         on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
         on_metered, limits: Take the usage of a node, and return the limits of one that starts.
         admit: Raises SqlError if a quota does not allow a client to wake a node.
@@ -197,6 +200,7 @@ class Supervisor:
         self.demanded: frozenset[str] = frozenset()
         self.on_demand: Callable[[], None] = lambda: None
         self.on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
+        self.on_login: Callable[[str, str, int], None] = lambda *_: None
         self.accounts = store.accounts
         self.on_metered: Callable[[Cluster, Metered], None] = lambda *_: None
         self.limits: Callable[[Cluster], Limits] = lambda _: Limits()
@@ -270,6 +274,12 @@ class Supervisor:
                     if process and process.takes_peers and process.channel.offer(PeerSocket(), peer):
                         return
                     await self._scheduled.wait()
+
+    @property
+    def in_use(self) -> set[str]:
+        """Return those of `demanded` to which a client has logged in. Anyone can wake the others."""
+        processes = {name: cluster.process for name, cluster in self._clusters.items() if name in self.demanded}
+        return {name for name, process in processes.items() if process is not None and process.has_had_logins}
 
     def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
@@ -617,11 +627,16 @@ class Supervisor:
             if isinstance(message, Activity):
                 await self.activity.record(cluster.identifier, record.account, message)
                 continue
+            if isinstance(message, LoggedIn):
+                process.has_had_logins = True
+                self.on_login(cluster.identifier, message.address, message.port)
+                continue
             if isinstance(message, Locked):
                 self.locked.add(cluster.identifier)
             if isinstance(message, Status) and process.phase != "stopping":
                 self.locked.discard(cluster.identifier)
                 process.sleep_at, process.demand = message.sleep_at, message.demand
+                process.has_had_logins &= message.demand != "none"
                 process.is_paused, process.load = message.is_paused, message.load
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)
                 if process.confinement is not None:  # a forged figure must not keep all other clusters asleep

@@ -25,12 +25,13 @@ if TYPE_CHECKING:
     from deploy.server.monitoring.traces import TraceExporter
 
 
-def prepare_process(config: Config, **process: object) -> None:
-    """Set up this process to run a node. Log records have the fields of `process`."""
+def prepare_process(config: Config, *, is_shared: bool = False, **process: object) -> None:
+    """Set up this process to run a node. `logs.configure` describes the other arguments."""
     gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
     system.raise_file_limit()
     os.umask(0o077)
-    logs.configure(config.logging.log_level, config.logging.log_format, audits=config.logging.audit_log, **process)
+    log = config.logging
+    logs.configure(log.log_level, log.log_format, audits=log.audit_log, is_shared=is_shared, **process)
     optimizations.turn_off(config.execution.optimizations_off)
     if config.execution.optimizations_off:
         logging.getLogger(__name__).warning("optimizations are off: %s", ", ".join(config.execution.optimizations_off))

@@ -482,19 +482,19 @@ class Node:
         await load_module("deploy.server.node.http")
         await self._start_http(sockets, control)
 
-    async def adopt(self, accepted: socket.socket, client: Client) -> None:
-        """Serve a client of `boreal serve`. The node must run SQL, and calls must not overlap."""
+    async def adopt(self, accepted: socket.socket, client: Client, on_login: Callable[[], None]) -> None:
+        """Serve a client of `boreal serve`, and report its login. The node must run SQL, and calls must not overlap."""
         from frontend.http.connections import HandedOver  # already loaded by the fork server
 
         assert self.listener is not None
         if client.protocol != "https":
-            await self.listener.adopt(accepted, client)
+            await self.listener.adopt(accepted, client, on_login)
             return
         if self.http is None:
             self._closing.push_async_callback(self._close_http, [])
             await self._start_http([], self._control)
         assert self.http is not None
-        await self.http.adopt(accepted, HandedOver(client, self.listener.pending_connections))
+        await self.http.adopt(accepted, HandedOver(client, self.listener.pending_connections, on_login))
 
     async def _start_http(self, sockets: list[socket.socket], control: Control) -> None:
         from deploy.server.node.http import NodeHttpServer

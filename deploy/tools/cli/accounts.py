@@ -40,7 +40,7 @@ def quota(account: str | None, limits: tuple[str, ...], data: Path | None, as_js
     \b
       boreal fleet quota 222222222222 bytes=10GB clusters=20 connections=default
 
-    The names are bytes, clusters, awake_clusters, connections, calls_per_second and share_percent.
+    The names are bytes, backup_bytes, clusters, awake_clusters, connections, calls_per_second and share_percent.
     """
     from deploy.control.service.accounts import Quotas
     from deploy.control.service.administration import SetQuotas, ShowAccounts

@@ -104,6 +104,11 @@ def _show_single_host(directory: Path, as_json: bool) -> None:
     disk = administer(directory, ShowDisk())
     lines = [f"problem: {each}" for each in disk["problems"]] or [text]
     lines += scrub_lines([note["read_at"] for note in disk.get("scrub", {}).values()])
+    if backups := disk.get("backup_bytes"):
+        largest = max(backups, key=backups.get)
+        lines.append(
+            f"backups: {sum(backups.values()) >> 20} MB, of which account {largest} has {backups[largest] >> 20} MB"
+        )
     lines += [f"warning: {each}" for each in disk["warnings"]]
     document = {"ready": not disk["problems"], "api_url": url, "pg_port": port, **disk}
     click.echo(json.dumps(document) if as_json else "\n".join(lines))

@@ -612,7 +612,7 @@ class _WriterSource:
             function.line(f"{log}(transaction, {table}, {arguments})")
 
     def _within_limit(self, encoded: str) -> str:
-        return f"{self.module.bind(self.writer, 'writer')}.streamed_limit.require({encoded})"
+        return f"{self.module.bind(self.writer, 'writer')}.streamed_limit.require({encoded}, context)"
 
     def _log_update(self, function: Function, touched: frozenset[int], encode: str) -> None:
         key_columns = sorted(touched.intersection(self.table.key_columns))

@@ -175,9 +175,9 @@ def matches_action(action: str, patterns: Sequence[str]) -> bool:
 
 def require_known_actions(patterns: Sequence[str], error: type[Exception]) -> None:
     """Raise `error` if a pattern matches no action, because a misspelled Deny would deny nothing."""
-    for pattern in dict.fromkeys(patterns):
+    for pattern in {each.lower(): each for each in patterns}.values():
         if not any(matches_action(action, [pattern]) for action in ACTIONS):
-            [nearest] = difflib.get_close_matches(pattern, ACTIONS, n=1, cutoff=0)
+            [nearest] = difflib.get_close_matches(pattern[:100], ACTIONS, n=1, cutoff=0)
             raise error(f"{pattern} matches no action; did you mean {nearest}?")
 
 

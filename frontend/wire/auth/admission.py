@@ -320,7 +320,9 @@ class Authenticator:
         except KeyError:  # the uid has no passwd entry
             return False
 
-    def require_certificate(self, rule: AccessRule, certificate: bytes | None, user: str) -> None:
+    def require_certificate(
+        self, rule: AccessRule, certificate: bytes | None, user: str, address: str | None = None
+    ) -> None:
         """Enforce the rule's requirements on the client certificate, which TLS has already verified.
 
         Args:
@@ -338,7 +340,9 @@ class Authenticator:
         if wanted == "verify-full":
             name = common_name(certificate)
             if name is None or not self.is_mapped(rule, name, user):
-                logger.info("certificate for %r does not authorize login as role %r", name, user)
+                logger.info(
+                    "certificate for %r does not authorize login as role %r", name, user, extra={"address": address}
+                )
                 raise SqlError("28000", f'certificate authentication failed for user "{user}"', severity="FATAL")
 
     # ── with a secret ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -439,7 +443,7 @@ class Authenticator:
             if token.issued_at <= self.roles.tokens_revoked_until(user, caller.database):
                 raise InvalidToken("it was revoked, or its role may not log in", is_genuine=True)
         except InvalidToken as error:
-            logger.info("token authentication failed for role %r: %s", user, error)
+            logger.info("token authentication failed for role %r: %s", user, error, extra={"address": caller.address})
             failure = password_failure(user)
             if error.is_genuine:
                 failure.detail = f"The token is not valid: {error}."

@@ -104,7 +104,13 @@ class IamLogin:
         try:
             self._authorize(caller, token, roles)
         except AccessDenied as error:
-            logger.info("refused the login of %s as %r: %r", token.key.principal, caller.user, error.reason)
+            logger.info(
+                "refused the login of %s as %r: %r",
+                token.key.principal,
+                caller.user,
+                error.reason,
+                extra={"address": caller.address},
+            )
             raise
         return Credential(lambda: self.token_refusal(caller, token, roles) is not None, token)
 

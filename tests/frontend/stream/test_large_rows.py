@@ -20,6 +20,10 @@ from tests.server import Server
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
+RANGE_TYPES = "CREATE TYPE r0 AS RANGE (subtype = int4); " + "".join(
+    [f"CREATE TYPE r{level + 1} AS RANGE (subtype = r{level}); " for level in range(40)]
+)
+NESTED_RANGE = "".join([f"r{level}(" for level in range(40, -1, -1)]) + "1" + ", NULL)" * 41
 ROWS = {
     "exponents": "CREATE TABLE t AS SELECT 1 AS id, array_fill(0e-16383, '{50000}') AS v",
     "escapes": "CREATE TABLE t AS SELECT 1 AS id, repeat(chr(1), 6000000) AS v",
@@ -29,6 +33,12 @@ ROWS = {
     "quotes": "CREATE TYPE n0 AS (a text); "
     + "".join([f"CREATE TYPE n{level + 1} AS (a n{level}); " for level in range(32)])
     + f"CREATE TABLE t AS SELECT 1 AS id, {'ROW(' * 33}' '{')' * 33}::n32 AS v",
+    "ranges": f"{RANGE_TYPES} CREATE TABLE t AS SELECT 1 AS id, {NESTED_RANGE} AS v",
+    "multiranges": f"{RANGE_TYPES} CREATE TABLE t AS SELECT 1 AS id, ARRAY[r40_multirange({NESTED_RANGE})] AS v",
+    "ranges in a record": f"{RANGE_TYPES} CREATE TYPE c AS (a r40); "
+    f"CREATE TABLE t AS SELECT 1 AS id, ROW({NESTED_RANGE})::c AS v",
+    "exponents in a bound": "CREATE TYPE r AS RANGE (subtype = numeric[]); "
+    "CREATE TABLE t AS SELECT 1 AS id, r(array_fill(0e-16383, '{9000}'), NULL) AS v",
 }
 
 
@@ -71,6 +81,20 @@ def test_every_endpoint_passes_a_large_row(node: Server, client: Connection, kin
     client.add_notice_handler(lambda notice: warnings.append(f"{notice.severity}: {notice.message_primary}"))
     assert sent(client) == ["B", "D t O(id=1 v=<u>)", "I t N(id=2 v=<n>)", "C"]
     assert [each.partition(" at ")[0] for each in warnings] == ['WARNING: the change to table "public.t"']
+
+
+def test_a_row_is_measured_with_the_types_of_its_own_transaction(node: Server, client: Connection) -> None:
+    ((start,),) = client.execute("SELECT pg_current_wal_lsn()")
+    client.execute(ROWS["ranges"])
+    client.execute("DROP TABLE t; DROP TYPE r0 CASCADE")
+    assert run(first_line(node, client, begin=start))["changes"][0]["after"] == {"__omitted": ["v"], "id": 1}
+
+
+def test_a_session_cannot_print_a_value_without_bound(client: Connection) -> None:
+    client.execute(ROWS["ranges"])
+    with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="cannot be used here"):
+        client.execute("DO 'BEGIN PERFORM length(v::text) FROM t; END'")
+    assert client.execute("SELECT r2(r1(r0(1, NULL), NULL), NULL)::text").fetchall() == [('["[""[1,)"",)",)',)]
 
 
 def test_lines_end_by_the_printed_size_of_their_rows(node: Server, client: Connection) -> None:

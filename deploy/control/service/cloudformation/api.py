@@ -6,12 +6,11 @@ because its clients search them for phrases.
 
 from __future__ import annotations
 
-import asyncio
 import re
 import time
 import uuid
 from collections.abc import Callable, Collection
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Annotated, Any, Literal
 
 from msgspec import Meta
@@ -35,6 +34,7 @@ from deploy.control.service.cloudformation.stacks import (
     read_template,
     saved,
 )
+from deploy.control.service.cloudformation.templates import CHECK_STEPS_MAX
 from deploy.control.service.clusters import Receipt
 from deploy.control.service.model import ApiError, ClientToken, invalid
 from deploy.control.service.operations import Caller, Response, digest_of
@@ -160,7 +160,7 @@ class CloudFormation:
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
         self._tables = runner.tables
-        self._thread = ThreadPoolExecutor(1)  # templates must not occupy the threads that save changes
+        self._compute = runner.records.accounts.compute
         self.service = AwsService("cloudformation", OPERATIONS, self._call, "query")
 
     async def _call(self, request: OnStack, caller: Caller) -> Response:
@@ -211,7 +211,7 @@ class CloudFormation:
                     ]
                 }
             case GetTemplateSummary(template_body=str(body)):
-                return await asyncio.wrap_future(self._thread.submit(_template_summary, body))
+                return await self._compute(caller.key.account, partial(_template_summary, body))
         stack = self._get(request, caller)
         match request:
             case DescribeStacks():
@@ -241,7 +241,7 @@ class CloudFormation:
         body = self._tables.read(DEFINITIONS)[stack.target].body
         if isinstance(request, GetTemplate):
             return {"TemplateBody": body}
-        return await asyncio.wrap_future(self._thread.submit(_template_summary, body))
+        return await self._compute(caller.key.account, partial(_template_summary, body))
 
     def _describe(self, stack: Stack) -> Response:
         return (
@@ -277,7 +277,7 @@ class CloudFormation:
             _arn(caller, f"stack/{request.stack_name}/{uuid.uuid4()}"), request.stack_name, time.time()
         )
         previous = self._tables.read(DEFINITIONS).get(stack.current)
-        definition, found = await asyncio.wrap_future(self._thread.submit(_check, request, stack, previous))
+        definition, found = await self._compute(caller.key.account, partial(_check, request, stack, previous))
         changes = None if definition == previous else _changes(found)
         if changes is None and not proposal:
             raise invalid("No updates are to be performed.")
@@ -375,8 +375,9 @@ def _check(request: Define, stack: Stack, previous: Definition | None) -> tuple[
     values = {name: value for name, value in given.items() if value is not None}
     if missing := sorted(given.keys() - values):
         raise invalid(f"Parameters: [{', '.join(missing)}] must have values")
+    steps_left = CHECK_STEPS_MAX
     for name, value in values.items():
-        template.parameters[name].check(name, value)
+        steps_left -= template.parameters[name].check(name, value, steps_left)
     tags = previous.tags if previous and request.tags is None else {tag.key: tag.value for tag in request.tags or ()}
     no_echo = [name for name, each in template.parameters.items() if each.no_echo]
     definition = Definition(body, values, tags, no_echo, template.description)

@@ -111,12 +111,13 @@ class Runner:
 
     async def _finish(self, slot: str) -> None:
         parse, pause_seconds = functools.lru_cache(1)(read_template), PAUSE_SECONDS_MIN
+        accounts = self.records.accounts
         try:
             while (stack := self.tables.read(STACKS)[slot]).is_running:
                 async with self._one_per_account[stack.account]:
                     try:
-                        with self.records.accounts.calling(stack.account, CALLS_MAX):
-                            has_advanced = await _Step(self, stack).run(parse)
+                        with accounts.calling(stack.account, CALLS_MAX):
+                            has_advanced = await accounts.metered(lambda: stack.account, _Step(self, stack).run(parse))
                     except ApiError as error:  # the account has exceeded its rate of calls or changes
                         logger.debug("stack %s waits: %s", slot, error)
                         has_advanced = False
@@ -167,8 +168,8 @@ class _Step:
         stack, phase = self._stack, self._phase
         if phase.deletes:
             return await self._delete_next()
-        definition = self._runner.tables.read(DEFINITIONS)[stack.target]
-        found = await asyncio.to_thread(lambda: plan(stack, definition, parse(definition.body)))
+        definition, compute = self._runner.tables.read(DEFINITIONS)[stack.target], self._runner.records.accounts.compute
+        found = await compute(stack.account, lambda: plan(stack, definition, parse(definition.body)))
         for old, new in found.wanted:
             self._subject = old, old or new
             if old is None:

@@ -25,9 +25,12 @@ RESOURCES_MAX = 50
 DEPTH_MAX = 40
 COST_MAX = 500_000
 """Limit on the characters that one `Evaluator` produces. Each value counts as `_VALUE_COST` more."""
+CHECK_STEPS_MAX = 20_000_000
+"""Limit on checking all parameters of a call. RE2 takes at most a step per instruction and byte, of about 6 ns."""
 BOOTSTRAP_VERSION = "99"
 """The CDK checks that its buckets and roles are recent enough. DSQL's resources need none of them."""
 _VALUE_COST = 16
+_COMPILE_STEPS, _ITEM_STEPS = 200, 2000  # for each instruction of a pattern, and for each item of a list
 _SURROGATE_PAIR = re.compile(r"(?<!\\)\\u(?i:d[89ab][0-9a-f]{2})\\u(?i:d[c-f][0-9a-f]{2})")
 _SSM_TYPE = "AWS::SSM::Parameter::Value<String>"
 _FUNCTIONS = {f"Fn::{name}" for name in (
@@ -57,8 +60,11 @@ class Parameter(PascalShape, frozen=True):
             return BOOTSTRAP_VERSION
         return [each.strip() for each in text.split(",")] if "List" in self.type else text
 
-    def check(self, name: str, text: str) -> None:
-        """Refuse a value that violates a constraint. The message omits the value, which may be secret."""
+    def check(self, name: str, text: str, steps_max: int) -> int:
+        """Refuse a value that violates a constraint, or whose check may exceed `steps_max`. Return the check's steps.
+
+        The message omits the value, which may be secret.
+        """
         if self.type == _SSM_TYPE and not re.fullmatch(r"/cdk-bootstrap/[\w-]+/version", text):
             raise invalid(f"parameter {name}: {_SSM_TYPE} is supported only for the CDK's bootstrap version")
         options = re2.Options()
@@ -67,11 +73,16 @@ class Parameter(PascalShape, frozen=True):
             pattern = re2.compile(self.allowed_pattern or "(?s).*", options)
         except re2.error:
             raise invalid(f"the AllowedPattern of parameter {name} is not supported: use the syntax of RE2") from None
-        for each in [value] if isinstance(value := self.value(text), str) else value:
+        items = [value] if isinstance(value := self.value(text), str) else value
+        steps: int = pattern.programsize * (len(text.encode()) + _COMPILE_STEPS) + _ITEM_STEPS * len(items)
+        if steps > steps_max:
+            raise invalid(f"checking parameter {name} takes too long: use shorter values, or simpler AllowedPatterns")
+        allowed = set(self.allowed_values or ())
+        for each in items:
             number = float(each) if re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", each) else math.nan
             holds = {
                 "Type": "Number" not in self.type or not math.isnan(number),
-                "AllowedValues": self.allowed_values is None or each in self.allowed_values,
+                "AllowedValues": self.allowed_values is None or each in allowed,
                 "AllowedPattern": pattern.fullmatch(each),
                 "MinLength": len(each) >= self.min_length,
                 "MaxLength": self.max_length is None or len(each) <= self.max_length,
@@ -81,6 +92,7 @@ class Parameter(PascalShape, frozen=True):
             if violated := [constraint for constraint in holds if not holds[constraint]]:
                 reason = self.constraint_description or violated[0]
                 raise invalid(f"Parameter '{name}' failed to satisfy constraint: {reason}")
+        return steps
 
 
 class Declaration(PascalShape, frozen=True):
