@@ -72,7 +72,7 @@ def member_output(output: Output, context: Context, *, is_quoted: bool = True) -
         budget.spend(ELEMENT_BYTES)  # the binary format has a header for each member
         return text
 
-    if type(context) is BudgetContext:
+    if isinstance(context, BudgetContext):
         return within_budget
     if isinstance(context, StreamContext):  # the row has passed `RowLimit`
         return lambda member: output(member, context)

@@ -1,9 +1,9 @@
 """The limit on the size of a row in change streams, which decode and print rows in the node's own process.
 
 A small stored row can be huge as text: a numeric with a large exponent, an array of a composite type that has
-gained attributes, or nested values, whose quotes double at each level. Each value is therefore printed once within a budget
-(`output_budget`). That does not depend on the memory that is free at the time, so a busy node never leaves out more
-than an idle one.
+gained attributes, or nested values, whose quotes double at each level. Each value is therefore printed on trial, within
+a budget (`output_budget`). That does not depend on the memory that is free at the time, so a busy node never leaves out
+more than an idle one.
 """
 
 from __future__ import annotations

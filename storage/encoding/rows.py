@@ -150,7 +150,7 @@ def restorer(type_oid: int, fields: Sequence[Field] = (), count_fields: FieldCou
     """Return a function that converts a msgpack-decoded value of this type to its run-time representation.
 
     For example, it turns the stored string of a numeric into a Decimal. It passes NULL (None) through. `fields`
-    describes the attributes of a composite type. `count_fields` gets their number before each composite value is
+    describes the attributes of a composite type. `count_fields` gets the number of fields before composite values are
     built, and may raise an exception to stop.
 
     Returns None instead of a function if the type's values need no conversion.
@@ -173,10 +173,18 @@ def restore_bounds(value: Any) -> Any:
 
 
 def _content_restorer(type_oid: int, fields: Sequence[Field], count_fields: FieldCounter | None) -> Restorer | None:
-    if type_oid == RECORD:
-        return _record_restorer(fields, count_fields)
-    if type_oid == RECORDARRAY_OID:
-        return partial(restore_records, _record_restorer(fields, count_fields))
+    if type_oid in (RECORD, RECORDARRAY_OID):
+        is_array, of_record = type_oid == RECORDARRAY_OID, _record_restorer(fields, count_fields)
+        of_value = partial(restore_records, of_record) if is_array else of_record
+        if count_fields is None:
+            return of_value
+
+        def restore_counted(value: Any) -> Any:
+            records = value[1] if is_array and value is not None else [value]
+            count_fields(len(fields) * (len(records) - records.count(None)))
+            return of_value(value)
+
+        return restore_counted
     element = _ARRAY_ELEMENT.get(type_oid, 0)
     restore = _value_restorer(element or type_oid)
     if restore is None:
@@ -223,8 +231,6 @@ def _record_restorer(fields: Sequence[Field], count_fields: FieldCounter | None)
             ]
             known = [field for field in fields if not field.dropped]
             make = record_class(tuple([field.type for field in known]), tuple([field.name for field in known]))
-        if count_fields is not None:
-            count_fields(len(live))
         count = len(value)  # attributes that were added later are missing
         found = [(value[place] if place < count else None, function) for place, function in live]
         return make([item if function is None or item is None else function(item) for item, function in found])

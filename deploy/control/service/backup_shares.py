@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import shutil
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from deploy.control.service.accounts import HINT, Accounts
-from deploy.control.service.ledger import Ledger
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint
 from deploy.control.service.settings import ServiceSettings
 from journal.raft.free_space import UNLIMITED
@@ -25,12 +24,14 @@ REQUESTED_COPIES = 4
 
 
 class BackupShares:
-    """The limits that follow from this host's target."""
+    """The limits that follow from this host's target. `bill` is `Ledger.set_backup_sizes`."""
 
-    def __init__(self, settings: ServiceSettings, accounts: Accounts, ledger: Ledger) -> None:
+    def __init__(
+        self, settings: ServiceSettings, accounts: Accounts, bill: Callable[[Mapping[str, int]], None]
+    ) -> None:
         self._settings = settings
         self._accounts = accounts
-        self._ledger = ledger
+        self._bill = bill
         self._used = Counter[str]()
         self._free_bytes: int | None = None  # None for a bucket, which reports no size
         self._disk_bytes = shutil.disk_usage(settings.directory).total if settings.backup_target else 0
@@ -51,7 +52,7 @@ class BackupShares:
 
     def bill(self) -> None:
         """Put the last count on the bill."""
-        self._ledger.set_backup_sizes(self._used)
+        self._bill(self._used)
 
     def used_bytes(self) -> Counter[str]:
         """Return the bytes of each account that has backups."""

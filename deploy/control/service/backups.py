@@ -530,6 +530,8 @@ class Backups:
         key, settings, tables, now = record.journal_key, self._settings, self._scope.tables, trusted_time()
         directory, folder = self._store.directory(record.identifier), record.backup_folder
         last, erased_us, name = read_outcome(directory, _KIND), read_erasure(directory), folder.rpartition("/")[2]
+        if listed is None and (record.awaits_backup or name not in tables.read(POINTS)):
+            listed = last.objects
 
         def updated(point: RecoveryPoint) -> RecoveryPoint:
             point = point.after_erasure(erased_us, now, settings.backup_keep_days)
@@ -550,9 +552,7 @@ class Backups:
                     created_at=own.created_at if own else now,
                     status="COMPLETED",
                     is_growing=True,
-                    byte_count=_byte_count(
-                        own, last.objects if record.awaits_backup or not (own or listed) else listed
-                    ),
+                    byte_count=_byte_count(own, listed),
                     size_bytes=self._store.accounts.size(key).size_bytes if record.awaits_backup else 0,
                     erased_us=max(last.erased_us, own.erased_us if own else 0),
                     needs_secret_key=bool(settings.backup_encrypt_to),

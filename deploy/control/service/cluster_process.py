@@ -255,6 +255,7 @@ class _ClusterProcess:
         self._leader_name: str | None = None
         self._scrub = read_scrub(Path(node.config.node.data_directory).parent)
         self._asked: Sleep | None = None
+        self._asked_at = 0.0
         self._shed: Shed | None = None  # waits until the demand is active
         self.must_stop = self._must_reload = self._has_started = False
         self._changed = asyncio.Event()
@@ -272,7 +273,7 @@ class _ClusterProcess:
         Raises:
             BorealError: The node has failed.
         """
-        node, listener, loop = self._node, self._node.listener, asyncio.get_running_loop()
+        node, loop = self._node, asyncio.get_running_loop()
         self._login_at = self._takeover_began = time.monotonic()
         self._idle_until = self._login_at + self._linger_seconds
         self._has_started = True
@@ -298,7 +299,7 @@ class _ClusterProcess:
             _note_archive(node)
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
-            if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
+            if self._asked is not None and not is_refusal and not self._awaits_logins():
                 if not self._sessions and (self._demand == "none" or not self._has_peers):
                     break
                 is_refusal, is_paused = True, self._demand == "none"
@@ -461,6 +462,11 @@ class _ClusterProcess:
             return None
         return self._idle_until
 
+    def _awaits_logins(self) -> bool:
+        """Check whether a `Sleep` must wait for logins. All new clients wait with it, and anyone can start a login."""
+        listener = self._node.listener
+        return bool(listener and listener.pending_connections) and time.monotonic() < self._asked_at + LINGER_SECONDS
+
     async def _wait_for_login_slot(self) -> None:
         """Wait while all slots for unauthenticated connections are taken, but only as long as logins succeed.
 
@@ -519,5 +525,5 @@ class _ClusterProcess:
                     self._must_reload = True  # the node is still starting
                     self._changed.set()
                 case Sleep():
-                    self._asked = message
+                    self._asked, self._asked_at = message, time.monotonic()
                     self._changed.set()

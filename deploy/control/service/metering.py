@@ -77,7 +77,7 @@ class Metering:
         tables: Tables,
     ) -> None:
         self.ledger = Ledger(settings, store, tables)
-        self.backups = BackupShares(settings, store.accounts, self.ledger)
+        self.backups = BackupShares(settings, store.accounts, self.ledger.set_backup_sizes)
         self.others: dict[str, dict[str, Use]] = {}
         self.publish: Callable[[dict[str, Use]], None] = lambda _: None
         self._directory = settings.directory

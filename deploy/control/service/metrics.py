@@ -104,8 +104,8 @@ class ServiceMetrics:
             for cluster in self._store.all():
                 scrape.add(self._of_node(cluster, caller, is_operator))
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
-            body = await self._store.accounts.compute(caller.key.account, lambda: generate_latest(scrape))
-            return web.Response(body=body, content_type="text/plain")
+        body = await self._store.accounts.compute(caller.key.account, lambda: generate_latest(scrape))
+        return web.Response(body=body, content_type="text/plain")
 
     def _of_host(self) -> Iterator[Sample]:
         disk = self.disk

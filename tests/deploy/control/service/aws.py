@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import boto3
 import msgspec
@@ -37,13 +37,14 @@ class Service:
 
     module = "deploy.cli"
 
-    def __init__(self, directory: Path, *flags: str, **settings: object) -> None:
+    def __init__(self, directory: Path, *flags: str, stderr: IO[bytes] | None = None, **settings: object) -> None:
         self.directory = directory / "service"
         settings = {"data_directory": self.directory, "pg_port": 0, "api_port": 0, "log_level": "warning", **settings}
         self._process = subprocess.Popen(
             [sys.executable, "-m", self.module, "serve", *flags],
             env=foreign_environment() | {f"BOREAL_{name.upper()}": str(value) for name, value in settings.items()},
             stdout=subprocess.PIPE,
+            stderr=stderr,
         )
         self.pid = self._process.pid
         assert self._process.stdout is not None
