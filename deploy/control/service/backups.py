@@ -274,10 +274,13 @@ class Backups:
     def _must_measure(self, record: Cluster) -> bool:
         """Check whether it is time to list a cluster's own folder, to which its member keeps adding."""
         key, pause_seconds = record.journal_key, self._settings.backup_seconds
-        if key not in self.latest or self.latest[key].has_failed:
+        is_urgent = self._supervisor.is_awake(record.identifier) and self.shares.limit_bytes(record.account) < UNLIMITED
+        if key not in self.latest:  # it has run for the first time since its last check
+            return is_urgent
+        if self.latest[key].has_failed:
             return False
         ended_at, seconds = self._measured.get(key, (-math.inf, 0.0))
-        if self._supervisor.is_awake(record.identifier) and self.shares.limit_bytes(record.account) < UNLIMITED:
+        if is_urgent:
             pause_seconds = min(max(POLL_SECONDS, MEASURE_PAUSE_FACTOR * seconds), pause_seconds)
         return time.monotonic() >= ended_at + pause_seconds
 

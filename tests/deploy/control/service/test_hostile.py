@@ -224,7 +224,8 @@ def test_unauthenticated_requests_cause_no_large_work(
     async def attack() -> bytes:
         settings = ServiceSettings(data_directory=str(tmp_path))
         listening = socket.create_server(("127.0.0.1", 0))
-        async with serve_api(settings, Operations(settings, ClusterStore(settings), None), Mock(), [listening], Mock()):
+        nodes = Mock(accounts=(store := ClusterStore(settings)).accounts)
+        async with serve_api(settings, Operations(settings, store, None), nodes, [listening], Mock()):
             with contextlib.ExitStack() as evicted:
                 for _ in range(20):
                     evicted.enter_context(socket.create_connection(listening.getsockname())).sendall(head)
