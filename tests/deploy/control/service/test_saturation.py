@@ -45,7 +45,7 @@ THREADS = 4
 CALLS_PER_SECOND = 20
 """The tenant's quota, which a few Python threads can exceed."""
 REPEATS = 40
-"""The other account starts when an operation has been throttled, or has been repeated this often."""
+"""The other account starts when an operation has met a limit, or has been repeated this often."""
 THROTTLED = {"Throttling", "ThrottlingException", "429"}
 Members = dict[str, Any]
 
@@ -280,11 +280,11 @@ CASES: dict[str, Callable[[Scene, contextlib.ExitStack], str]] = {
     "tenant: logged statements": partial(
         run_sql, ["SET log_min_duration_statement = 0", *[f"SELECT '{'x' * 4000}'"] * 10]
     ),
-    "tenant: huge text": partial(run_sql, ["DO 'BEGIN PERFORM v::text FROM t; END'"]),
     "tenant: rewritten rows": partial(
         run_sql, ["UPDATE churn SET v = convert_to(repeat(random()::text, 2000), 'UTF8')"]
     ),
     **{f"{service}: {name}": partial(call_api, service, name) for service in API_CASES for name in API_CASES[service]},
+    "tenant: huge text": partial(run_sql, ["DO 'BEGIN PERFORM v::text FROM t; END'"]),
 }
 """Each makes one attempt and returns its outcome. What it adds to the stack stays open for a thousand attempts."""
 
@@ -319,7 +319,7 @@ def test_a_neighbor_works_during_a_flood(scene: Scene, name: str) -> None:
     def is_saturated() -> bool:
         """Check that calls have reached the operation, and are not only throttled for an earlier case."""
         served = sum(count for outcome, count in outcomes.copy().items() if outcome not in THROTTLED)
-        return served >= (THREADS if THROTTLED & outcomes.keys() else REPEATS)
+        return served >= (THREADS if {*THROTTLED, "54000"} & outcomes.keys() else REPEATS)
 
     with ThreadPoolExecutor(THREADS) as threads:
         floods = [threads.submit(repeat) for _ in range(THREADS)]
