@@ -208,12 +208,12 @@ def new_cluster(service: Service, digit: str) -> tuple[AccessKey, dict[str, Any]
 
 @pytest.mark.slow
 def test_strangers_do_not_lock_an_account_out(service: Service) -> None:
-    system.raise_file_limit()
     key, address = service.new_key(account="1" * 12), ("127.0.0.1", service.addresses.pg_port)
     names = [service.call("CreateNamedCluster", key, name=f"c{number}")["identifier"] for number in range(3)]
     url = service.call("GetClusterUrl", key, name="c0")["url"]
+    command(service, f"fleet quota {key.account} share_percent=1")
     with contextlib.ExitStack() as stack:
-        for number in range(COUNT_MAX // 4):
+        for number in range(COUNT_MAX // 2 // 100 + 2):
             stack.enter_context(start_login(address, names[number % 3]))
         assert fetch(url, "SELECT 1", sslmode="require") == [(1,)]
 
