@@ -39,7 +39,7 @@ ADDRESS_BYTES_PER_SECOND = 512
 """The limit of one address whose clients have not logged in. All of them together have `BYTES_PER_SECOND`."""
 PAUSE_SECONDS = 10
 """How long a payer's records are omitted at least, so that the notices about that are rare."""
-_STRANGERS = "clients that have not logged in"
+_UNAUTHENTICATED = "clients that have not logged in"
 _ESCAPES = {code: ascii(chr(code))[1:-1] for code in (*range(32), *range(127, 160), 0x2028, 0x2029)}
 
 logger = logging.getLogger("boreal")
@@ -87,7 +87,7 @@ class LimitedHandler(logging.StreamHandler[Any]):
             return []
         if hasattr(record, "address"):
             address = f"address {network_of(record.address) or 'unknown'}"
-            return [(address, ADDRESS_BYTES_PER_SECOND), (_STRANGERS, BYTES_PER_SECOND)]
+            return [(address, ADDRESS_BYTES_PER_SECOND), (_UNAUTHENTICATED, BYTES_PER_SECOND)]
         cluster = getattr(record, "facts", {}).get("cluster")
         return [(f"cluster {cluster}" if cluster else self._process, BYTES_PER_SECOND)] if self._process else []
 

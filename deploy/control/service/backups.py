@@ -286,7 +286,7 @@ class Backups:
 
     async def _measure(self, record: Cluster) -> Contents:
         began = time.monotonic()
-        self._measured[record.journal_key] = began, LISTING_SECONDS_MAX  # a failure is not retried at once
+        self._measured[record.journal_key] = began, LISTING_SECONDS_MAX  # a failure is not retried immediately
         items = await self._in_folder(record.backup_folder, lambda target: target.items(""))
         self._measured[record.journal_key] = time.monotonic(), time.monotonic() - began
         return Contents({item.name: item.byte_count for item in items})

@@ -268,13 +268,13 @@ def scrape(scene: Scene, held: contextlib.ExitStack) -> str:
 
 
 CASES: dict[str, Callable[[Scene, contextlib.ExitStack], str]] = {
-    "stranger: login without SNI": partial(begin_login, False),
-    "stranger: login with SNI": partial(begin_login, True),
-    "stranger: wrong password": guess_password,
-    "stranger: silence on the PostgreSQL port": partial(stay_silent, False),
-    "stranger: silence on the API port": partial(stay_silent, True),
-    "stranger: malformed request": partial(get, "/", MALFORMED_HEADERS[0]),
-    "stranger: unsigned call": partial(get, "/cluster", b"Host: localhost"),
+    "unauthenticated: login without SNI": partial(begin_login, False),
+    "unauthenticated: login with SNI": partial(begin_login, True),
+    "unauthenticated: wrong password": guess_password,
+    "unauthenticated: silence on the PostgreSQL port": partial(stay_silent, False),
+    "unauthenticated: silence on the API port": partial(stay_silent, True),
+    "unauthenticated: malformed request": partial(get, "/", MALFORMED_HEADERS[0]),
+    "unauthenticated: unsigned call": partial(get, "/cluster", b"Host: localhost"),
     "tenant: metrics": scrape,
     "tenant: login": partial(run_sql, []),
     "tenant: logged statements": partial(

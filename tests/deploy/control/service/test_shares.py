@@ -207,7 +207,7 @@ def new_cluster(service: Service, digit: str) -> tuple[AccessKey, dict[str, Any]
 
 
 @pytest.mark.slow
-def test_strangers_do_not_lock_an_account_out(service: Service) -> None:
+def test_unauthenticated_clients_do_not_lock_an_account_out(service: Service) -> None:
     key, address = service.new_key(account="1" * 12), ("127.0.0.1", service.addresses.pg_port)
     names = [service.call("CreateNamedCluster", key, name=f"c{number}")["identifier"] for number in range(3)]
     url = service.call("GetClusterUrl", key, name="c0")["url"]
@@ -217,13 +217,13 @@ def test_strangers_do_not_lock_an_account_out(service: Service) -> None:
             stack.enter_context(start_login(address, names[number % 3]))
         assert fetch(url, "SELECT 1", sslmode="require") == [(1,)]
 
-        # Two of the clusters are awake only for strangers, unless they have gone to sleep by now.
+        # Two of the clusters are awake without a login, unless they have gone to sleep by now.
         command(service, f"fleet quota {key.account} awake_clusters=2")
         connect(service, key, service.client(key).create_cluster()).close()
 
 
 @pytest.mark.release
-def test_strangers_do_not_take_the_relayed_connections_of_a_fleet(tmp_path: Path) -> None:
+def test_unauthenticated_clients_leave_a_fleet_its_relays(tmp_path: Path) -> None:
     with Fleet(tmp_path, *[EAST] * 4, profile="postgres") as fleet, contextlib.ExitStack() as stack:
         key = fleet.services[0].new_key(account="1" * 12)
         until(lambda: all(key in each.keys.all() for each in fleet.services.values()))
