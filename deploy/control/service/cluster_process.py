@@ -25,6 +25,7 @@ import os
 import signal
 import time
 from collections.abc import Coroutine, Iterator
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -38,6 +39,7 @@ from deploy.control.service.channel import (
     Leave,
     Limits,
     Locked,
+    LoggedIn,
     Move,
     PeerSocket,
     Reload,
@@ -123,7 +125,7 @@ OOM_SCORE_ADJUSTMENT = 500
 
 def run_cluster(start: Start, channel: Channel) -> NoReturn:
     """Run a cluster in this newly forked process until it sleeps or is stopped, and exit."""
-    prepare_process(start.config, cluster=start.config.cluster_id)
+    prepare_process(start.config, is_shared=True, cluster=start.config.cluster_id)
     with contextlib.suppress(OSError):  # a sandbox may forbid it
         # When memory runs out, the kernel should kill one cluster and not the service with all of them.
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))
@@ -256,6 +258,7 @@ class _ClusterProcess:
         self._leader_name: str | None = None
         self._scrub = read_scrub(Path(node.config.node.data_directory).parent)
         self._asked: Sleep | None = None
+        self._asked_at = 0.0
         self._shed: Shed | None = None  # waits until the demand is active
         self.must_stop = self._must_reload = self._has_started = False
         self._changed = asyncio.Event()
@@ -273,7 +276,7 @@ class _ClusterProcess:
         Raises:
             BorealError: The node has failed.
         """
-        node, listener, loop = self._node, self._node.listener, asyncio.get_running_loop()
+        node, loop = self._node, asyncio.get_running_loop()
         self._login_at = self._takeover_began = time.monotonic()
         self._idle_until = self._login_at + self._linger_seconds
         self._has_started = True
@@ -299,7 +302,7 @@ class _ClusterProcess:
             _note_archive(node)
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
-            if self._asked is not None and not is_refusal and not (listener and listener.pending_connections):
+            if self._asked is not None and not is_refusal and not self._awaits_logins():
                 if not self._sessions and (self._demand == "none" or not self._has_peers):
                     break
                 is_refusal, is_paused = True, self._demand == "none"
@@ -462,6 +465,11 @@ class _ClusterProcess:
             return None
         return self._idle_until
 
+    def _awaits_logins(self) -> bool:
+        """Check whether a `Sleep` must wait for logins. All new clients wait with it, and anyone can start a login."""
+        listener = self._node.listener
+        return bool(listener and listener.pending_connections) and time.monotonic() < self._asked_at + LINGER_SECONDS
+
     async def _wait_for_login_slot(self) -> None:
         """Wait while all slots for unauthenticated connections are taken, but only as long as logins succeed.
 
@@ -471,6 +479,9 @@ class _ClusterProcess:
         pending = self._listener.pending_connections
         while 2 * len(pending) >= pending.count_max and time.monotonic() < self._login_at + LOGIN_SECONDS:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(POLL_SECONDS[0])
+
+    def _report_login(self, client: Client) -> None:
+        self._channel.offer(LoggedIn(client.address, client.port))  # if it is lost, the client's address keeps paying
 
     async def _receive(self) -> None:
         while True:
@@ -499,7 +510,7 @@ class _ClusterProcess:
                 case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
                     await self._wait_for_login_slot()
                     try:
-                        await self._node.adopt(client, message)
+                        await self._node.adopt(client, message, partial(self._report_login, message))
                     except OSError as error:
                         logger.info("a client left before it could be served: %s", error)
                         client.close()
@@ -517,5 +528,5 @@ class _ClusterProcess:
                     self._must_reload = True  # the node is still starting
                     self._changed.set()
                 case Sleep():
-                    self._asked = message
+                    self._asked, self._asked_at = message, time.monotonic()
                     self._changed.set()
