@@ -92,7 +92,7 @@ def _contexts(sql: str, names: Sequence[str]) -> Iterator[Context]:
         "EXECUTE": f"EXECUTE {text};",
         "INTO STRICT": f"{sql} INTO STRICT ctx_row; {show}",
     }
-    if sql[:6].upper() == "SELECT":
+    if sql[:6].upper() == "SELECT" and sql[6:].strip():  # Boreal refuses a PERFORM without any text.
         blocks["PERFORM"] = f"PERFORM {sql[6:]};"
     first_rows = {
         "INTO": f"{sql} INTO ctx_row; {show}",
