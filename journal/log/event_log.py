@@ -23,7 +23,7 @@ stored in files do not.
 **Lookup by position.** Each segment's first position is in its header and in memory. Within a segment, a sparse index
 (one entry per 64 KiB) gives the start of a short scan. The index of a finished segment is stored in a separate file and
 loaded on demand. If it is missing or damaged, it is rebuilt from the segment. An intact index file is always correct,
-because a segment that is opened for appending has none.
+because that of a segment that is opened for appending has only a copy of its header.
 
 **Damage** fails only the reader that meets it, with `DamagedHistory`. Opening reads only the headers and the newest
 segment. If that one ends before a position that is known to be durable, the log continues at that position in a new

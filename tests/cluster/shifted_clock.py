@@ -32,7 +32,7 @@ if __name__ == "__main__":
     time.time_ns = lambda: true_ns() + int(file.read_text()) * 10**9
     time.time = lambda: time.time_ns() / 1e9
     retention.CHECK_SECONDS = maintenance.COLLECT_SECONDS = 0.2
-    patch.multiple(archiver, UPLOAD_SECONDS=0.2, EXPIRE_SECONDS=0.0, RELIST_SECONDS=0.0, expire=_expire).start()
+    patch.multiple(archiver, UPLOAD_SECONDS=0.2, EXPIRE_SECONDS=(0, 0), RELIST_SECONDS=0.0, expire=_expire).start()
     if seconds := os.environ.get("TEST_STEP_SECONDS"):
         patch("journal.trusted_time.STEP_WAIT_US", (int(seconds) * 10**6,) * 2).start()
     main(prog_name="boreal")

@@ -25,6 +25,9 @@ UNRELEASED = "0.1.0"
 READ_ONLY: set[str] = set()
 """Enum members, as "module.Enum: NAME = 1", that this release can read but does not write yet. The next one may."""
 
+RENAMED = {"journal.log.raft_log._SegmentHeader": "journal.log.raft_log.RaftHeader"}
+"""The current names of structures. A name is not part of the encoding."""
+
 
 @pytest.mark.parametrize(
     ("release", "source"), [each for each in product(RELEASES, ("data", "backup")) if each != (UNRELEASED, "backup")]
@@ -49,7 +52,8 @@ def test_data_of_an_earlier_release(release: str, source: str, tmp_path: Path) -
 def test_an_earlier_release_can_read_what_this_one_writes(release: str) -> None:
     """Structs gain fields only at the end, which an old reader ignores. New enum members are not written yet."""
     now = shapes()
-    for name, before in json.loads((DIRECTORY / f"{release}.json").read_text()).items():
+    for old_name, before in json.loads((DIRECTORY / f"{release}.json").read_text()).items():
+        name = RENAMED.get(old_name, old_name)
         assert name in now, f"{name} is gone; {release} still sends it"
         grown = now[name][len(before) :]
         assert now[name][: len(before)] == before, f"{name} has changed where {release} reads it"

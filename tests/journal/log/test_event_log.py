@@ -146,7 +146,10 @@ def test_segment_index_is_removed_before_the_segment_is_reopened_for_appends() -
     disk.crash(Random(1), Loss.NOTHING)
     cut = opened(disk, 2048)  # drops the incomplete event's parts and all segments but the first
     disk.crash(Random(1), Loss.EVERYTHING)
-    assert disk.names(DIRECTORY) == ["events-0000000001.log"]
+    assert disk.names(DIRECTORY) == ["events-0000000001.index", "events-0000000001.log"]
+    header, index = cut.files.read_index_file(1)
+    assert header is not None  # only the copy of the header remains
+    assert index is None
     assert cut.position == 2
 
 

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from journal.errors import CorruptData, NodeFatal
+from journal.errors import NodeFatal
 from journal.proposals.transaction_ids import BLOCK_MAX, IdMark, TransactionIds, node_of_transaction
 from tests.journal.simulated import Loss, SimulatedDisk
 from tests.journal.test_event import Wall
@@ -69,7 +69,7 @@ def test_no_id_is_used_again_after_a_crash(lives: list[tuple[int, list[int], Los
     assert used == sorted(set(used))
 
 
-def test_torn_mark_falls_back_to_the_previous_one() -> None:
+def test_torn_mark_falls_back_to_the_previous_one(caplog: pytest.LogCaptureFixture) -> None:
     disk = disk_with_directory()
     mark = IdMark(disk, "/j")
     mark.write(1_000)
@@ -82,8 +82,8 @@ def test_torn_mark_falls_back_to_the_previous_one() -> None:
     assert IdMark(disk, "/j").us == 3_000
     file.write(b"\xff" * 5, 0)
     file.write(b"\xff" * 5, 512)
-    with pytest.raises(CorruptData, match="/j/transaction-ids"):
-        IdMark(disk, "/j")
+    assert IdMark(disk, "/j").us == 0  # the node starts, and its ids follow the last commit timestamp
+    assert "/j/transaction-ids is damaged" in caplog.text
 
 
 def test_ids_are_reserved_seldom_and_a_failure_hands_out_none() -> None:

@@ -55,7 +55,7 @@ def test_the_size_quota_holds_before_the_storage_nodes_report(reported_bytes: in
 
 
 def test_a_branch_waits_only_while_the_archive_advances(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("unlock_for_command", "await_commits", "read_control_file"):
+    for name in ("unlock_for_command", "await_commits", "commit_nothing", "read_control_file"):
         monkeypatch.setattr(copy_process, name, MagicMock())
     monkeypatch.setattr(copy_process, "fetch_position", lambda _: 9)
     monkeypatch.setattr(copy_process, "time", MagicMock(time=time.time))
