@@ -63,6 +63,13 @@ class _Shell(PGCli):  # type: ignore[misc]  # pgcli has no type annotations
         self.pgexecute.connect(*[None if name == "-" else name for name in names])
         yield None, None, None, f'You are now connected to "{self.pgexecute.dbname}" as "{self.pgexecute.user}".'
 
+    def _on_completions_refreshed(self, new_completer: object, persist_priorities: str) -> None:
+        """Redraw in the prompt's own thread. pgcli redraws in this one, which fails if the prompt ends meanwhile."""
+        self._swap_completer_objects(new_completer, persist_priorities)
+        if self.prompt_app and (loop := self.prompt_app.app.loop) is not None:
+            with contextlib.suppress(RuntimeError):  # The loop has just closed, and the next prompt draws itself.
+                loop.call_soon_threadsafe(self.prompt_app.app.invalidate)
+
 
 def _is_complete(text: str) -> bool:
     return text in _WORDS or list(statements([text, "\n\\"], has_commands=True))[-1] == "\\"

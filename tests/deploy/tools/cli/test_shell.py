@@ -73,7 +73,7 @@ class Terminal:
         self.process.expect(pexpect.EOF)
         assert self.process.wait() == 0
         self.process.close()
-        assert "Traceback" not in self.text
+        assert "Traceback" not in self.text, self.text
 
 
 @pytest.fixture(scope="module")
