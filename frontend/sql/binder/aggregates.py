@@ -23,12 +23,12 @@ from frontend.sql.binder.operations import require_equality, signature
 from frontend.sql.binder.scopes import TableSource, VirtualSource
 from frontend.sql.binder.sorting import bind_sort_items, make_sort_key
 from frontend.sql.binder.statement import Query, reference
-from frontend.sql.binder.volatile_calls import note_result, varies
+from frontend.sql.binder.volatile_calls import is_alike, note_result, varies
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent, has_hash, has_subquery
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.walk import rewrite, walk, walk_local
+from frontend.sql.plan.walk import is_volatile, rewrite, walk, walk_local
 from frontend.types import oids
 
 Node = TypeVar("Node")
@@ -238,6 +238,9 @@ class Grouping:
         by_form = [
             item for item in zip(self.keys, self.columns, strict=True) if has_subquery(item[0]) or not has_hash(item[0])
         ]
+        volatile = self.query.binding.volatile and [
+            item for item in zip(self.keys, self.columns, strict=True) if is_volatile(item[0])
+        ]
 
         def replacement(expression: logical.Expression) -> logical.Expression | None:
             if has_hash(expression):
@@ -247,6 +250,9 @@ class Grouping:
             if not isinstance(expression, logical.ColumnRef):
                 for key, column in by_form:
                     if equivalent(key, expression):
+                        return reference(column, expression.position)
+                for key, column in volatile or ():  # A sort key has its own identity, but takes the value of a group's.
+                    if is_alike(self.query, key, expression):
                         return reference(column, expression.position)
                 return None
             if self.query.binding.owners.get(expression.id) is not self.query or expression.id in self._kept:

@@ -14,7 +14,7 @@ from frontend.builtin.registry import SNAPSHOT_FUNCTIONS, TRANSACTION_FUNCTIONS
 from frontend.errors import SqlError
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.walk import expressions_of, find, references, rewrite_plans, walk
+from frontend.sql.plan.walk import expressions_of, find, references, rewrite, rewrite_plans, walk
 from frontend.types import oids
 
 if TYPE_CHECKING:
@@ -45,21 +45,29 @@ def check_transaction_ids(plan: logical.Plan) -> logical.Plan:
         _check_versions(plan, _derived_columns(plan, versions))
 
     scans = [scan for scan in find(plan, logical.VirtualScan) if scan.relation.name == ACTIVITY]
+    scans = [scan for scan in scans if any(column.name == "backend_xid" for column in scan.columns)]
     found = {column.id for scan in scans for column in scan.columns if column.name == "backend_xid"}
     if not found:
         return plan
     derived = _derived_columns(plan, found)
     for one, other in _compared(plan, _ORDERINGS):
+        if not _has_ids(other, (oids.XID, oids.XID8)) and _has_age(one):
+            continue  # An age is compared with a plain number.
         if _is_derived(one, derived) and find(other, (logical.ColumnRef, logical.Call)) and _has_ids(other):
             hint = "Compare the ID with pg_snapshot_xmin(pg_current_snapshot())."
             raise SqlError("0A000", "comparing the order of backend_xid and another ID is not supported", hint=hint)
 
     # A glance at the view with `SELECT *` must not make the database's writers slower.
-    used = [each for node in find(plan, logical.Plan) for each in expressions_of(node)]
+    used = [rewrite(each, _without_exists) for node in find(plan, logical.Plan) for each in expressions_of(node)]
     is_tested = any(not isinstance(each, logical.ColumnRef) and references(each) & derived for each in used)
     if not is_tested and all(len(scan.columns) == len(scan.relation.columns) for scan in scans):
         return plan
     return rewrite_plans(plan, _with_all_writers, subqueries=True)
+
+
+def _without_exists(item: logical.Expression) -> logical.Expression | None:
+    """Hide the subquery of EXISTS, whose output nothing reads. Its nodes are checked by themselves."""
+    return logical.Constant(type=oids.BOOL, value=True) if isinstance(item, logical.Exists) else None
 
 
 def _with_all_writers(node: logical.Plan) -> logical.Plan:
@@ -111,8 +119,12 @@ def _compared(plan: logical.Plan, operators: Sequence[str]) -> Iterator[tuple[lo
                 yield pair[-1], pair[0]
 
 
-def _has_ids(expression: logical.Expression) -> bool:
-    return any(each.type in (oids.XID, oids.XID8, oids.INT8) for each in find(expression, logical.Expression))
+def _has_ids(expression: logical.Expression, types: Sequence[int] = (oids.XID, oids.XID8, oids.INT8)) -> bool:
+    return any(each.type in types for each in find(expression, logical.Expression))
+
+
+def _has_age(expression: logical.Expression) -> bool:
+    return any(call.signature.startswith("age(xid)") for call in find(expression, logical.Call))
 
 
 def _has_stored_id(expression: logical.Expression) -> bool:

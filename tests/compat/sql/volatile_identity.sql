@@ -58,6 +58,7 @@ SELECT tick(-1) x, tick(-1) y FROM t ORDER BY 2, 1 LIMIT 2;
 SELECT tick(-1) x, tick(-1) y FROM t GROUP BY x, y ORDER BY y;
 SELECT tick(-1) x, tick(-1) y FROM t GROUP BY ROLLUP (1, 2) ORDER BY 1, 2;
 SELECT tick(-1) x, count(*) FROM t GROUP BY tick(-1) ORDER BY tick(-1);
+SELECT tick(a) x, tick(a) y, count(*) FROM t GROUP BY y ORDER BY x;
 SELECT (SELECT tick(a)) x, (SELECT tick(a)) y FROM t GROUP BY 1, 2 ORDER BY 1;
 SELECT DISTINCT tick(-1) x, tick(-1) y FROM t ORDER BY y, x;
 SELECT DISTINCT ON (x, y) tick(-1) x, tick(-1) y FROM t ORDER BY x, y;

@@ -110,6 +110,12 @@ def test_only_readers_of_ids_make_writers_pay(pair: Pair) -> None:
         return int(value(pair.reader, position) - before)
 
     pair.reader.execute(f"{INSERT}; SELECT * FROM pg_stat_activity; SELECT txid_current()")
+    for glance in (
+        "SELECT * FROM pg_stat_activity WHERE pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity)",
+        "SELECT a.*, b.query FROM pg_stat_activity a JOIN pg_stat_activity b ON b.pid = ANY(pg_blocking_pids(a.pid))",
+        "SELECT EXISTS (SELECT * FROM pg_stat_activity WHERE application_name = 'x')",
+    ):
+        pair.reader.execute(glance.encode())
     assert min(events_per_write() for _ in range(5)) == 1
     pair.writer.execute(f"BEGIN; {INSERT}")
     assert value(pair.reader, WRITERS) == 1
@@ -190,5 +196,6 @@ def test_xmin_is_no_transaction_id(pair: Pair) -> None:
         "SELECT count(DISTINCT xmin::text) FROM o HAVING count(xmin) > 0",
         "SELECT count(*) FROM pg_class WHERE age(xmin) >= 0 AND relname = 'o'",
         "SELECT count(*) FROM pg_stat_activity WHERE age(backend_xid) < 1000000",
+        "SELECT count(*) FROM pg_stat_activity WHERE age(backend_xid) < current_setting('port')::bigint",
     ):
         assert value(pair.reader, allowed) == 1

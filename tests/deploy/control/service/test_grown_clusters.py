@@ -23,7 +23,7 @@ from journal.raft.free_space import COPIES, UNLIMITED
 def test_further_nodes_on_a_host_change_no_quota(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(metering, "Ledger", MagicMock())
     monkeypatch.setattr(metering.Metering, "measure", AsyncMock())
-    store, supervisor = MagicMock(), MagicMock(demanded={"gateway"}, is_running=lambda _: False)
+    store, supervisor = MagicMock(), MagicMock(in_use={"gateway"}, is_running=lambda _: False)
     store.accounts.share.return_value, store.accounts.size.return_value.size_bytes = 800, 100
     store.accounts.quotas.return_value.bytes = None
     host = metering.Metering(MagicMock(), store, supervisor, MagicMock(), MagicMock())
