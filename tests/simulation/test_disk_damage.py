@@ -344,6 +344,8 @@ def test_two_damaged_files_on_a_single_node_with_an_archive(is_clean: bool) -> N
             outcomes = REFUSED
         elif loses_both_copies(one, other):
             outcomes = REPAIRED + REFUSED  # the node can do without some versions of these files
+        elif (one.file, other.file) == ("newest events", "newest raft") and not is_clean:
+            outcomes = REPAIRED + REFUSED  # after the checkpoint, each of these logs is repaired only from the other
         expect(outcomes, 1, is_clean, one, other, has_archive=True)
 
 

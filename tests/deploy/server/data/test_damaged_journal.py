@@ -217,7 +217,16 @@ def test_the_fleet_forgets_the_damage_of_members_whose_journals_are_back(tmp_pat
 
         for number, journal in enumerate(journals):
             (tmp_path / f"journal-{number}").rename(journal)
-        until(lambda: fleet.run(0, first, "TABLE t") == [(1,)] and not fleet.status().problems)
+
+        def has_recovered() -> bool:
+            try:
+                return fleet.run(0, first, "TABLE t") == [(1,)] and not fleet.status().problems
+            except psycopg.OperationalError as error:  # A member that keeps failing is started again after a pause.
+                if "the cluster has failed" not in str(error):
+                    raise
+                return False
+
+        until(has_recovered)
 
 
 @release
