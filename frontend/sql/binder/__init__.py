@@ -140,13 +140,12 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
     elif isinstance(statement, ast.Insert | ast.Update | ast.Delete):
         plan = bind_modification(binding, statement, None)
         columns = plan.columns
-        command = (
-            "INSERT"
-            if isinstance(statement, ast.Insert)
-            else "UPDATE"
-            if isinstance(statement, ast.Update)
-            else "DELETE"
-        )
+        if isinstance(statement, ast.Insert):
+            command = "INSERT"
+        elif isinstance(statement, ast.Update):
+            command = "UPDATE"
+        else:
+            command = "DELETE"
     elif isinstance(statement, ast.Merge):
         command, columns = "MERGE", ()
         plan = bind_merge(binding, statement)
@@ -186,7 +185,9 @@ def bind_stored(
     """
     columns = holder.columns if isinstance(holder, Table | View) else ()
     columns = (Column(number=1, name="value", type=holder.type),) if isinstance(holder, Domain) else columns
-    table = logical.ViewTarget.of(holder) if isinstance(holder, View) else holder if isinstance(holder, Table) else None
+    table = holder if isinstance(holder, Table) else None
+    if isinstance(holder, View):
+        table = logical.ViewTarget.of(holder)
     try:
         if isinstance(tree, ast.Expression):
             references = [node for node in ast.nodes(tree) if isinstance(node, ast.ColumnReference) and node.names]

@@ -96,11 +96,14 @@ def _split_multiple(
     value = node.value
     wanted = len(node.columns)
     mismatch = SqlError("42601", "number of columns does not match number of values", position=value.position)
+
+    # A row constructor splits into its elements. A `*` among them is expanded first, since that changes their number.
     if isinstance(value, ast.Row):
         elements = bind_elements(query, value.elements) if ast.has_star(value) else value.elements
         if len(elements) != wanted:
             raise mismatch
         return list(zip(node.columns, elements, strict=True))
+
     if isinstance(value, ast.SubqueryExpression) and value.kind == "scalar":
         from frontend.sql.binder.queries import bind_inner_query
 
@@ -108,10 +111,14 @@ def _split_multiple(
         plan = bind_inner_query(query, value.query)
         if len(plan.columns) != wanted:
             raise mismatch
+        # A subquery with one column is an ordinary scalar subquery.
         if wanted == 1:
             column = plan.columns[0]
             single = logical.ScalarSubquery(type=column.type, typmod=column.typmod, plan=plan, position=value.position)
             return [(node.columns[0], single)]
+
+        # The subquery must run once per row, not once per column. So it yields one record, and each column takes a
+        # field.
         record = logical.RowConstructor(
             type=oids.RECORD,
             fields=tuple([reference(column) for column in plan.columns]),
@@ -134,6 +141,8 @@ def _split_multiple(
             )
             for index, (written, column) in enumerate(zip(node.columns, plan.columns, strict=True))
         ]
+
+    # `(column) = (value)` has no row constructor, because the parentheses around a single value only group it.
     if wanted == 1:
         return [(node.columns[0], value)]
     raise SqlError(

@@ -78,6 +78,8 @@ def derive(binding: StatementBinding, expression: logical.Expression) -> Derived
         return NONE
     if expression.collation:
         return Derived(expression.collation, isinstance(expression, logical.Collate))
+
+    # A node without a collation of its own takes that of its inputs. With `found` None, that of its type applies.
     found: Derived | None
     match expression:
         case logical.ColumnRef(id=identifier):
@@ -86,8 +88,10 @@ def derive(binding: StatementBinding, expression: logical.Expression) -> Derived
             found = None
         case logical.ScalarSubquery(plan=plan) | logical.ArraySubquery(plan=plan):
             found = Derived(collation_of_column(binding, plan.columns[0]))
+        # A domain's COLLATE clause overrides the collation of the operand.
         case logical.Cast() if fact.kind == "d" and fact.collation != DEFAULT_COLLATION:
             found = None
+        # Only the results count, not the conditions.
         case logical.CaseExpression(branches=branches, otherwise=otherwise):
             found = combine(binding, [*[result for _, result in branches], otherwise])
         case _:

@@ -123,9 +123,9 @@ _shared_tree = lru_cache(maxsize=4000)(renamed_tree)
 
 def attributes_of(item: object) -> Sequence[Column]:
     """Return the columns of a table or view or the attributes of a composite type, including dropped ones."""
-    return (
-        item.attributes if isinstance(item, CompositeType) else item.columns if isinstance(item, Table | View) else ()
-    )
+    if isinstance(item, CompositeType):
+        return item.attributes
+    return item.columns if isinstance(item, Table | View) else ()
 
 
 def value_column(catalog: Catalog, type_oid: int) -> Column:
@@ -369,14 +369,18 @@ class _Renaming:
 
     def _distinct_name(self, item: Any, name: str) -> str:
         """Return a name for an item's alias. Only without aliases can `s1.t` and `s2.t` be in one FROM clause."""
-        for statement in self.of(ast.Statement) if isinstance(item, ast.TableItem) and item.alias is None else ():
+        if not isinstance(item, ast.TableItem) or item.alias is not None:
+            return name
+        for statement in self.of(ast.Statement):
             items = [
                 getattr(statement, "target", None),
                 *[leaf for each in from_items(statement) for leaf in _leaves(each, into_aliases=False)],
             ]
             if any(each is item for each in items) and list(map(range_name, items)).count(name) > 1:
+                # Another table in the item's statement has the same name, so the item needs an unused one.
                 fresh = unused_name(name, {each for _, each in self.ranges})
                 self.ranges = [(each, fresh if each is item else old) for each, old in self.ranges]
+                # An alias hides the table's name, so `schema.table.column` must become `alias.column`.
                 for node in ast.nodes(statement):
                     if isinstance(node, ast.ColumnReference) and _qualifier(node)[-2:] == [item.relation.schema, name]:
                         node.names[: len(_qualifier(node))] = [fresh]

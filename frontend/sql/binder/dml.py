@@ -245,6 +245,8 @@ class InsertBinding:
     def plan(self) -> logical.Plan:
         """Bind the statement and build the Insert node."""
         binding, query, node = self.binding, self.query, self.node
+
+        # The rows to insert: a source plan, and an expression over it for each column.
         select = node.query
         query.single_row_insert = select is not None and len(select.values or ()) == 1 and not select.repeated
         source, values = self.row_values()
@@ -253,6 +255,8 @@ class InsertBinding:
             source = add_sets(source, query.set_returning)
         if node.copy_where is not None:
             source, values = self._filtered(values, node.copy_where)
+
+        # The table that receives them. ON CONFLICT DO UPDATE makes it the target of updates too.
         row_ids = self.row_ids
         updates = node.on_conflict is not None and node.on_conflict.assignments
         target = bind_target(binding, self.table, row_ids, ("INSERT", "UPDATE") if updates else ("INSERT",))
@@ -261,6 +265,8 @@ class InsertBinding:
             on_conflict = bind_on_conflict(
                 query, node.on_conflict, target, self.privileges, self._row_item, self.written
             )
+
+        # RETURNING sees only the written row. Its xmax is how clients tell an inserted row from an updated one.
         query.namespace = [self._row_item(row_ids, False) if self.written is None else self.written.item]
         xmax = logical.Column(id=binding.new_id(), name="xmax", type=oids.XID)
         binding.owners[xmax.id] = query
@@ -269,11 +275,14 @@ class InsertBinding:
                 item.source.xmax = xmax
         partition_id = partition_column(query, self.table, query.namespace[0].source)
         columns, returning = bind_returning(query, node.returning, self.view, self.written)
+
+        # The policies come last, because SELECT policies apply too if the clauses above read a column.
         privileges = self.privileges if self.written is None else self.written.levels[-1][0]
         target = replace(target, policies=row_checks(query, privileges, row_ids, "a"), partition_id=partition_id)
         if self.written is not None:
             target = replace(target, view_checks=self.written.checks)
         if on_conflict is not None and on_conflict.assignments is not None:
+            # DO UPDATE is also checked against the existing row and its updated version.
             existing, updated = conflict_checks(query, privileges, on_conflict.existing_ids, row_ids)
             on_conflict = replace(on_conflict, existing_policies=existing, updated_policies=updated)
             if self.view is not None:
@@ -290,12 +299,14 @@ class InsertBinding:
         )
 
     def _check_width(self, width: int, position_of_extra: int) -> None:
+        """Check a source row of `width` values against the target columns, and record which of them need privileges."""
         if width > len(self.columns):
             raise SqlError(
                 "42601",
                 "INSERT has more expressions than target columns",
                 position=position_of_extra,
             )
+        # Without a column list a row may be short, and the remaining columns get their defaults.
         if self.node.columns and width < len(self.columns):
             missing = self.columns[width][1]
             raise SqlError(
@@ -303,12 +314,17 @@ class InsertBinding:
                 "INSERT has more target columns than expressions",
                 position=missing.position if missing is not None else None,
             )
+
+        # A stored statement must keep its targets when the table's columns change, so their names are recorded.
         if self.binding.spelling is not None:
             live = [column.name for column in (self.view or self.table).columns if not column.dropped]
             self.binding.spelling.inserts.append((self.node, live[:width]))
+
         if self.view is None or self.written is None:
             self.privileges.inserted.update([column.number for column, _ in self.columns[:width]])
             return
+
+        # Through a view, each target must be writable, and no two may stand for the same column of the table.
         names = [item.name for item in self.node.columns] or [column.name for column in self.view.columns]
         for name in names[:width]:
             check_writable(self.view, self.written, name, "INSERT")
@@ -318,7 +334,13 @@ class InsertBinding:
     def _from_values(
         self, rows: Sequence[Sequence[ast.Expression]], repeated: bool
     ) -> tuple[logical.Plan, dict[int, logical.Expression]]:
+        """Bind the VALUES of an INSERT. Return the source plan, and the value of each column by attribute number.
+
+        Unlike in a VALUES query, the rows need no common type: each value is converted directly to its column's type.
+        """
         query = self.query
+
+        # Bind the rows. None stands for DEFAULT, and `t.*` expands to several values.
         width = 0
         bound: list[list[logical.Expression | None]] = []
         with query.clause("VALUES"):
@@ -340,6 +362,8 @@ class InsertBinding:
                 extra = row[len(self.columns)].position if len(row) > len(self.columns) else 0
                 self._check_width(width, extra)
                 bound.append(members)
+
+        # Column by column, convert the values and fill in the defaults. No None remains afterward.
         columns = [column for column, _ in self.columns[:width]]
         slots = [self._slot(place) for place in range(width)]
         for place, column in enumerate(columns):
@@ -351,6 +375,8 @@ class InsertBinding:
                     members[place] = self._default_of(place)
                 else:
                     members[place] = self._converted(place, value)
+
+        # A single row needs no Values node, unless it is the template for many rows of parameters.
         if len(bound) == 1 and not repeated:
             return logical.OneRow(columns=()), self._whole([value for value in bound[0] if value is not None])
         outputs = [

@@ -103,10 +103,13 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
     position = node.position
     if node.star:
         return _bind_star(query, node)
+
+    # A bare name is a column if any query level has one. Only otherwise is it the whole row of a FROM item.
     if len(names) == 1:
         found = scopes.find_column(query, names[0], position)
         if found is not None:
             spelling = query.binding.spelling
+            # A stored definition records which FROM item the name belongs to.
             if spelling is not None and not query.binding.view_depth:
                 qualifier = scopes.qualifier_of(query, names[0], found)
                 if qualifier is not None:
@@ -117,6 +120,8 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
             query.binding.use_column(position, row[0], None)
             return scopes.whole_row(row[1], row[0], position)
         raise scopes.missing_column(query, names[0], None, position)
+
+    # A qualified name is `[[database.]schema.]relation.column`.
     if len(names) > 4:
         raise SqlError(
             "42601", f"improper qualified name (too many dotted names): {'.'.join(names)}", position=position
@@ -130,6 +135,8 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
     if found is not None:
         query.binding.use_column(position, item[0], name)
         return found
+
+    # If there is no such column, `t.f` is the functional notation for `f(t)`, which reads the whole row.
     call = _field_as_function(query, scopes.whole_row(item[1], item[0], position), name, position)
     if call is not None:
         query.binding.use_column(position, item[0], None)
@@ -437,6 +444,8 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
     """Bind ARRAY[…] as array type `wanted`, or infer the type from the elements if `wanted` is 0."""
     binding = query.binding
     types = binding.types
+
+    # The result is multidimensional (`nested`) if the elements are arrays, whether written as ARRAY[…] or computed.
     values: list[logical.Expression] = []
     nested = False
     for item in node.elements:
@@ -449,6 +458,8 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
                 raise unsupported(f"an array of {types.name(value.type)}", position=value.position)
             nested = nested or (types.element(value.type) != 0 and types.fact(value.type).length == -1)
             values.append(value)
+
+    # Under a cast, as in `ARRAY[…]::type[]`, each element is cast by itself. They need no common type, and may be none.
     if wanted:
         element = types.element(wanted)
         member = wanted if nested else element
@@ -461,6 +472,8 @@ def bind_array(query: Query, node: ast.ArrayConstructor, wanted: int, typmod: in
         return logical.ArrayConstructor(
             type=wanted, typmod=typmod, elements=tuple(converted), nested=nested, position=node.position
         )
+
+    # Otherwise the elements decide the type, as the arms of a UNION do.
     if not values:
         raise SqlError(
             "42P18",

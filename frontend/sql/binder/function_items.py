@@ -131,6 +131,9 @@ def _bind_one(
             position=query.set_returning[sets_before][0].position,
         )
     bound = unknown_to_text(binding, bound)
+
+    # The result columns come from the first of these: a column definition list, the fields of a named row type, or the
+    # columns that a call returning `record` declares.
     name = label(node, binding.subquery_labels)
     outputs: list[logical.Column] = []
     if isinstance(bound, logical.SetReturningCall | logical.Call):
@@ -153,6 +156,9 @@ def _bind_one(
                 position=node.position,
             )
         return _as_rows(bound, columns), [(item.name, item.type, item.typmod) for item in columns], False
+
+    # A scalar result is one column. As in PostgreSQL, it is named after the OUT parameter, else the alias, else the
+    # function.
     if len(outputs) == 1 and outputs[0].name in (proc.argument_names or ()):
         name = outputs[0].name
     elif alias is not None:

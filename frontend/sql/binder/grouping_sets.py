@@ -73,17 +73,22 @@ def _without_repeats(places: Sequence[int]) -> Members:
 
 def _sets_of(item: ast.Expression, key: Callable[[ast.Expression], int]) -> list[Members]:
     """Expand one GROUP BY item into grouping sets. A plain key gives one set that contains only that key."""
+    # `(a, b)` is one set of two keys, whereas `ROW(a, b)` is one key.
     if isinstance(item, ast.Row) and not item.explicit:
         return [tuple([key(element) for element in item.elements])]
     if not isinstance(item, ast.GroupingSet):
         return [(key(item),)]
     if item.kind == "empty":
         return [()]
-    if item.kind == "sets":
+    if item.kind == "sets":  # Nested GROUPING SETS are flattened.
         return [members for inner in item.items for members in _sets_of(inner, key)]
+
+    # Each element of ROLLUP or CUBE is a key or a list of keys, and is kept or omitted as a whole.
     parts = [_sets_of(inner, key)[0] for inner in item.items]
-    if item.kind == "rollup":
+    if item.kind == "rollup":  # Every prefix, from the longest to the empty one.
         return [tuple([place for part in parts[:length] for place in part]) for length in range(len(parts), -1, -1)]
+
+    # CUBE gives every subset. A set bit in `mask` omits an element, and the highest bit stands for the first.
     if len(parts) > 12:
         raise SqlError("54011", "CUBE is limited to 12 elements", position=item.position)
     return [

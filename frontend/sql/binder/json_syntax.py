@@ -8,6 +8,7 @@ without RETURNING, if any argument is jsonb.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Literal
 
 import msgspec
 
@@ -36,17 +37,23 @@ def bind_constructor(query: Query, node: ast.JsonConstructor) -> logical.Express
             inner = msgspec.structs.replace(node, returning=None)
             return bind(query, ast.Cast(inner, msgspec.structs.replace(node.returning, position=0)))
         binary = target == oids.JSONB
+
     if node.kind in _AGGREGATES:
         return _bind_aggregate(query, node, binary)
+
+    # JSON_ARRAY(SELECT …) is built from the elements of ARRAY(SELECT …).
+    kind: Literal["elements", "array", "object"]
     if node.query is not None:
+        kind = "elements"
         arguments = [bind(query, ast.SubqueryExpression("array", node.query, position=node.position))]
     else:
+        kind = "array" if node.kind == "json_array" else "object"
         arguments = [unknown_to_text(query.binding, bind(query, item)) for item in node.arguments]
-    if node.returning is None:
+    if node.returning is None:  # Without RETURNING, one jsonb argument makes the result jsonb.
         binary = any(item.type == oids.JSONB for item in arguments)
     return logical.JsonBuild(
         type=oids.JSONB if binary else oids.JSON,
-        kind="elements" if node.query is not None else "array" if node.kind == "json_array" else "object",
+        kind=kind,
         arguments=tuple(arguments),
         absent_on_null=node.absent_on_null,
         unique_keys=node.unique_keys,

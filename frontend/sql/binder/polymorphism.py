@@ -171,7 +171,12 @@ def _resolve_anycompatible_family(
     binding: StatementBinding, known: Known, wanted: set[int], compatible: Sequence[int], deciding: bool
 ) -> None:
     types = binding.types
-    chosen = _common(binding, compatible) if compatible else 0 if deciding else oids.TEXT
+    if compatible:
+        chosen = _common(binding, compatible)
+    elif deciding:
+        chosen = 0  # Arguments of unknown type rule out no candidate.
+    else:
+        chosen = oids.TEXT  # As in PostgreSQL, arguments that are all of unknown type resolve to text.
     known.update(dict.fromkeys(_COMPATIBLE, chosen))
     if not chosen:
         return

@@ -159,6 +159,9 @@ def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
     operand = bind(query, node.operand)
     if (lifted := _in_lifted_list(query, node, operand)) is not None:
         return lifted
+
+    # As in PostgreSQL's transformAExprIn, the items without column references form one list, if there are several and
+    # they share a type with the operand. PostgreSQL makes an array of them, so that type must have an array type.
     values = [bind(query, item) for item in node.items]
     plain = [value for value in values if not _has_columns(query, value)]
     parts: list[logical.Expression] = []
@@ -186,6 +189,8 @@ def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
             parts.append(over_keys(listed))
             known = {id(value) for value in plain}
             remaining = [value for value in values if id(value) not in known]
+
+    # Each other item is compared separately, and may resolve to a different operator.
     for value in remaining:
         compared = make_operator(binding, "<>" if node.negated else "=", operand, value, node.position)
         parts.append(to_boolean(binding, compared, "IN"))
@@ -396,18 +401,24 @@ def compare_rows(
         raise SqlError("0A000", "cannot compare rows of zero length", position=position)
     if len(left) == 1:
         return make_operator(binding, operator, left[0], right[0], position, schema)
+
     resolved = [
         resolve_operator(binding, operator, one.type, two.type, position, schema)
         for one, two in zip(left, right, strict=True)
     ]
     for item in resolved:
         _require_boolean(query, item.result, position)
+
+    # Equality needs only the operator itself for each pair of fields.
     if operator in ("=", "<>"):
         parts = [
             apply_operator(binding, item, [one, two], position)
             for item, one, two in zip(resolved, left, right, strict=True)
         ]
         return _combine("and" if operator == "=" else "or", parts, position)
+
+    # In an ordering, the first unequal pair decides. So each pair needs both `<` and `=`, whichever operator was
+    # written.
     if operator not in ("<", "<=", ">", ">="):
         raise SqlError(
             "0A000",

@@ -191,19 +191,27 @@ class SelectBody(Body):
     """A plain SELECT. `finish` sets `input` (the plan of FROM and WHERE) and `has_sets` (for set-returning calls)."""
 
     def __init__(self, query: Query, node: ast.Select) -> None:
+        """Bind the clauses of a SELECT.
+
+        The order follows PostgreSQL's transformSelectStmt, because it decides which of several errors is reported.
+        """
         super().__init__(query, node)
         query.locking = node.locking
         self.sources: list[Source] = bind_from(query, node.from_)
-        if node.windows:
+        if node.windows:  # Calls in the select list may refer to these windows by name.
             bind_window_clause(query, node.windows)
         self.targets = bind_targets(query, node.targets)
+        # Set-returning calls get a plan node of their own, and the targets refer to its columns.
         if query.set_returning:
             values = separate_sets(query, [target.expression for target in self.targets])
             for target, value in zip(self.targets, values, strict=True):
                 target.expression = value
         self._volatile_keys: list[tuple[int | None, logical.Expression]] = []
+
         self.where = bind_clause(query, node.where, "WHERE") if node.where else None
         self.having = bind_clause(query, node.having, "HAVING") if node.having else None
+
+        # ORDER BY, GROUP BY and DISTINCT ON may refer to the targets, by name or by position.
         self.order_by = [self._sort_item(item) for item in node.order_by]
         self.keys: list[logical.Expression] = []
         self.sets: tuple[tuple[int, ...], ...] | None = None
@@ -211,6 +219,7 @@ class SelectBody(Body):
         if node.group_by:
             self.keys, self.sets, self.target_keys = bind_group_by(query, node, self._group_expression)
         self.distinct_on = self._bind_distinct() if node.distinct is not None else []
+
         self.count, self.offset = bind_limit(query, node)
         self.locks = bind_locking(query, node) if node.locking else ()
 
@@ -357,6 +366,7 @@ class SelectBody(Body):
         def computed(expression: logical.Expression) -> logical.Expression | None:
             return next((reference(column, expression.position) for key, column in made if key == expression), None)
 
+        # Everything that is evaluated above the new projection must read the column, or it would get a different value.
         for target in self.targets:
             target.expression = rewrite(target.expression, computed)
         for item in self.order_by:
@@ -366,6 +376,7 @@ class SelectBody(Body):
         for window in query.windows:
             window.partition_by, window.order_by = rewrite((window.partition_by, window.order_by), computed)
             window.calls = list(rewrite(tuple(window.calls), computed))
+
         return logical.Project(
             columns=(*plan.columns, *[column for _, column in made]),
             input=plan,
@@ -390,6 +401,8 @@ class SelectBody(Body):
     def _sorted_before_sets(self, plan: logical.Plan) -> logical.Plan:
         """Build a plan that applies Sort and DISTINCT ON first, then the set-returning calls."""
         query = self.query
+
+        # The sort keys are those of ORDER BY, then those of DISTINCT ON, which needs equal rows to be adjacent.
         wanted = [value for _, value in self.distinct_on]
         keys = unique_sort_keys(
             [*[item.key for item in self.order_by], *[default_sort_key(query, it) for it in wanted]]
@@ -408,6 +421,8 @@ class SelectBody(Body):
         if wanted:
             compared = self._grouping_keys(rewrite(tuple(wanted), computed))
             plan = logical.Distinct(columns=plan.columns, input=plan, on=compared)
+
+        # A target that repeats a key reads the sorted column, so that a volatile key is not evaluated again.
         for target in self.targets:
             target.expression = rewrite(target.expression, computed)
         calls = rewrite(tuple(query.set_returning), computed)
@@ -424,10 +439,15 @@ class SelectBody(Body):
         plan, made = add_sets(plan, calls), {column.id for _, column in calls}
         values = [target.expression for target in self.targets]
         keys = [] if is_sorted else [item.key.expression for item in self.order_by]
+        # Where a target is evaluated matters only if it is volatile. A pending DISTINCT ON evaluates its own keys.
         if (self.distinct_on and not is_sorted) or not is_volatile((*values, *keys)):
             return plan
+        # An expression over a set's values must be computed above the ProjectSet, and then all targets are.
         if any(not isinstance(each, logical.ColumnRef) and free_columns(each) & made for each in (*values, *keys)):
             return plan
+
+        # Inside the ProjectSet, a volatile target is evaluated once per generated row. A target that is not a sort key
+        # stays above a pending sort, unless DISTINCT compares it.
         assert isinstance(plan, logical.ProjectSet)
         for place, target in enumerate(self.targets):
             items = [item for item in self.order_by if item.target == place]
@@ -523,6 +543,9 @@ class SelectBody(Body):
         return tuple([grouping_key(self.query.binding, value) for value in values])
 
     def _ordered_distinct(self, plan: logical.Plan) -> logical.Plan:
+        """Build the plan of SELECT DISTINCT or DISTINCT ON, with its ORDER BY and LIMIT."""
+        # Plain DISTINCT has an empty list. It compares the output rows, and ORDER BY can only name output columns, so
+        # the sort can come afterward.
         if not self.node.distinct:
             plan = self.project(plan)
             for target in self.targets:
@@ -536,6 +559,9 @@ class SelectBody(Body):
                 )
                 plan = logical.Sort(columns=plan.columns, input=plan, keys=unique_sort_keys(keys))
             return self._limited(plan)
+
+        # DISTINCT ON keeps the first row of each group, so the sort comes before it and must include all its
+        # expressions.
         sort_keys = [item.key for item in self.order_by]
         ordered = [key.expression for key in sort_keys]
         sort_keys.extend(default_sort_key(self.query, value) for _, value in self.distinct_on if value not in ordered)
@@ -556,6 +582,7 @@ class SelectBody(Body):
             if key.expression not in expressions:
                 columns.append(query.new_column("sort_key", key.expression))
                 expressions.append(key.expression)
+        # The rows are locked after the sort, so the columns that identify them must pass through it too.
         locked = {lock.id for lock in self.locks}
         for column in plan.columns:
             if column.id in locked:
@@ -573,6 +600,7 @@ class SelectBody(Body):
                 columns=made.columns, input=made, on=self._grouping_keys([computed(value) for value in distinct_on])
             )
         made = self._limited(made)
+
         if len(columns) == len(outputs):
             return made
         return logical.Project(
@@ -663,6 +691,7 @@ class ValuesBody(Body):
         super().__init__(query, node)
         assert node.values is not None
         binding = query.binding
+
         rows: list[list[logical.Expression]] = []
         with query.clause("VALUES"):
             for row in node.values:
@@ -673,6 +702,8 @@ class ValuesBody(Body):
                         "VALUES lists must all be the same length",
                         position=rows[-1][0].position if rows[-1] else None,
                     )
+
+        # Each column gets the common type of its values, as in a UNION, and a modifier only if all values agree on it.
         columns = []
         for place in range(len(rows[0])):
             members = [row[place] for row in rows]
@@ -683,6 +714,7 @@ class ValuesBody(Body):
             typmod = common_typmod([values[place] for values in rows], target)
             column = query.column(f"column{place + 1}", target, typmod)
             columns.append(inherit(binding, column, [values[place] for values in rows]))
+
         listed = tuple([tuple(row) for row in rows])
         self.values = logical.Values(columns=tuple(columns), rows=listed, repeated=node.repeated)
         self.targets = [Target(column.name, reference(column)) for column in columns]

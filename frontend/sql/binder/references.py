@@ -214,13 +214,19 @@ class Recording(StatementBinding):
         return made if isinstance(made, CompositeType) and made.oid == base else self.types.row_relation(base)
 
     def _item(self, item: ast.TableItem | ast.FunctionItem) -> Iterator[Reference]:
+        """Yield the reference that records the columns of a FROM item, if a catalog object defines any of them."""
         position = item.relation.position if isinstance(item, ast.TableItem) else item.position
         source, scope = self.spelling.items.get(position, (None, []))
+
+        # For each column, find the object that defines it, and its place among that object's columns. ROWS FROM can
+        # combine several row types, and the extra entry is for WITH ORDINALITY.
         if isinstance(source, FunctionSource):
             owners = [(self._row_owner(type_oid), place) for type_oid, place in source.fields] + [(None, 0)]
         else:
             relation = self._relation(item.relation) if isinstance(item, ast.TableItem) else None
             owners = [(relation if attributes_of(relation) else None, place) for place in range(len(scope))]
+
+        # `index - place` is where an owner's columns begin, which keeps two adjacent uses of one row type apart.
         described = []
         for index, (column, (owner, place)) in enumerate(zip(scope, owners, strict=False)):
             live = [each.number for each in attributes_of(owner) if not each.dropped]
@@ -229,6 +235,7 @@ class Recording(StatementBinding):
             )
             if owner is not None:
                 self.item_of[id(column)] = owner.oid, live[place], position
+
         lists = [
             ColumnList(oid, tuple([column for _, column in group]))
             for (oid, _), group in groupby(described, key=lambda pair: pair[0])
@@ -246,16 +253,21 @@ class Recording(StatementBinding):
             yield from self._column(position, self._row_owner(self.spelling.values[id(operand)][2].type), name)
 
     def _node(self, node: ast.Node) -> Iterator[Reference]:
+        """Yield the references that one syntax node makes by itself, without those of its children."""
         position, spelling = node.position, self.spelling
+        # Built-in collations and types cannot be renamed or dropped, so they need no reference.
         if written := ast.collation_of(node):
             collation = find_collation(self.catalog, (), written)
             if collation is not None and collation.oid >= FIRST_USER_OID:
                 yield ObjectReference(position, "collation", collation.oid)
+
         match node:
             case ast.RelationName() if (relation := self._relation(node)) is not None:
                 yield ObjectReference(position, "relation", relation.oid)
             case ast.TypeName() if (oid := self.types.lookup(node.names, ()) or 0) >= FIRST_USER_OID:
                 yield ObjectReference(position, "type", oid)
+            # A call is one of three things: a function, a cast written as `type(x)`, or a field written as
+            # `field(row)`.
             case ast.FunctionCall() if position in spelling.calls:
                 if position in spelling.functions and node.names[-2:-1] not in (["sys"], ["information_schema"]):
                     yield ObjectReference(position, "function", spelling.calls[position], "", node.shown_casts)
@@ -271,11 +283,14 @@ class Recording(StatementBinding):
                 yield from self._field(position, node.operand, node.name)
             case ast.ColumnReference():
                 yield from self._column_reference(node)
+            # A literal can name objects too, as a regclass value or an enum label does.
             case ast.Constant(kind="string") if position in spelling.literals:
                 yield from self._value(position, *spelling.literals[position])
+            # A ROW(…) that is converted to a named row type depends on the fields of that type.
             case ast.Row() if position in spelling.rows and not ast.has_star(node):
                 if (owner := self._row_owner(spelling.rows[position])) is not None:
                     yield ItemReference(position, (), ColumnList(owner.oid, live_columns(owner)))
+            # Target columns are not expressions, so no case above sees them.
             case ast.Insert():
                 yield from self._targets(node.relation, node.columns, node.on_conflict)
             case ast.Update():
@@ -315,13 +330,17 @@ class Recording(StatementBinding):
     def _targets(
         self, name: ast.RelationName, columns: Sequence[ast.InsertColumn], conflict: ast.OnConflict | None = None
     ) -> Iterator[Reference]:
+        """Yield references for the columns that an INSERT or UPDATE assigns to, and for the target of ON CONFLICT."""
         relation = self._relation(name)
         assignments = conflict.assignments or () if conflict else ()
         for target in (*columns, *[column for each in assignments for column in each.columns]):
             yield from self._column(target.position, relation, target.name)
+            # `column.field = …` also names fields of the column's type.
             for column in attributes_of(relation) if target.steps else ():
                 if column.name == target.name and not column.dropped:
                     yield from self._steps(target, column.type)
+
+        # The conflict target names either columns or, with ON CONSTRAINT, a constraint.
         if conflict is not None and conflict.target is not None:
             for element in conflict.target.elements:
                 yield from self._column(element.position, relation, element.name)

@@ -244,7 +244,10 @@ def _matches(binding: StatementBinding, given: Sequence[int], wanted: Sequence[i
 def select_candidate(
     binding: StatementBinding, given: Sequence[int], candidates: Sequence[tuple[Choice, Sequence[int]]]
 ) -> Choice | None:
-    """Choose the best of the matching (choice, declared types) pairs, or return None if ambiguous."""
+    """Choose the best of the matching (choice, declared types) pairs, or return None if ambiguous.
+
+    The steps are those of the PostgreSQL manual, 10.2 and 10.3. Each narrows the candidates, until only one remains.
+    """
     types = binding.types
     remaining = list(candidates)
     if len(remaining) == 1:
@@ -256,9 +259,12 @@ def select_candidate(
         best = max(score)
         remaining[:] = [item for item, points in zip(remaining, score, strict=True) if points == best]
 
+    # Keep the candidates with the most exact matches.
     keep_best([sum(wanted[place] == given[place] for place in known) for _, wanted in remaining])
     if len(remaining) == 1:
         return remaining[0][0]
+
+    # Keep those that take their category's preferred type at the most places where a conversion is needed.
     category = {place: types.category(given[place]) for place in known}
 
     def is_preferred(oid: int, wanted_category: str) -> bool:
@@ -272,6 +278,8 @@ def select_candidate(
     )
     if len(remaining) == 1:
         return remaining[0][0]
+
+    # The remaining steps guess the types of unknown literals: first from the categories that the candidates accept.
     if not unknown:
         return None
     narrowed = _narrow_by_category(binding, unknown, remaining)
@@ -279,6 +287,8 @@ def select_candidate(
         remaining = narrowed
         if len(remaining) == 1:
             return remaining[0][0]
+
+    # Finally, if all other arguments have one type, assume that the unknown ones have it too.
     known_types = {given[place] for place in known}
     if len(known_types) == 1:
         only = known_types.pop()

@@ -202,6 +202,8 @@ class TableSource(Source):
         if not self._secured:
             self._secured = True
             self._security = barrier(self)
+
+        # The scan reads the columns that the query uses, and those that the row-level security policies need.
         attributes = self._scanned
         if attributes is None:
             attributes = tuple(sorted(self._columns))
@@ -215,6 +217,8 @@ class TableSource(Source):
             alias=self.alias,
             attributes=attributes,
         )
+
+        # Partitions, children or the plan of a view take the place of the plain scan, with the same columns.
         scan: logical.Plan = own
         if (self.table.partition_key is not None or self.table.children) and not self.is_only:
             from frontend.sql.binder.partitions import partitioned_scan
@@ -222,6 +226,8 @@ class TableSource(Source):
             scan = partitioned_scan(self.query.binding, own)
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
+
+        # The policies are a security barrier: only leakproof conditions of the query may move below this filter.
         if self._security is not None:
             scan = logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
             scan = behind_barrier(scan, self.barriers) if self.barriers else scan

@@ -91,16 +91,18 @@ def expand_star(query: Query, node: ast.ColumnReference) -> list[tuple[str, logi
     if node.names:
         schema = node.names[-2] if len(node.names) >= 2 else None
         found = scopes.find_item(query, schema, node.names[-1], node.position)
+        # In a routine, `name.*` expands a row variable if no FROM item has that name.
         if found is None and (value := find_variable(query, tuple(node.names), node.position)) is not None:
             types, shapes = query.binding.types, query.binding.shapes
             if isinstance(value, logical.ParameterRef) and types.is_row(value.type):
-                fields_of(query.binding, value)
+                fields_of(query.binding, value)  # Raises an error if the record has no value yet.
             if (fields := types.shape_of(value, shapes)) is not None:
                 return [(field.name, field_at(value, at, field, node.position)) for at, field in enumerate(fields)]
         if found is None:
             raise scopes.missing_relation(query, node.names[-1], node.position)
         items = [found[0]]
     else:
+        # A bare `*` skips the items whose columns a join has taken over, and those that only LATERAL can see.
         items = [item for item in query.namespace if item.columns_visible and not item.lateral_only]
     if not items:
         raise SqlError("42601", "SELECT * with no tables specified is not valid", position=node.position)

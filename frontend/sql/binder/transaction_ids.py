@@ -85,6 +85,8 @@ def _with_all_writers(node: logical.Plan) -> logical.Plan:
 
 
 def _check_versions(plan: logical.Plan, derived: Set[int]) -> None:
+    """Raise 0A000 if the plan orders by, or takes for a transaction ID, one of the columns derived from `xmin`."""
+    # Collect the expressions whose order matters, and those that are used as an ID or compared with a stored one.
     ordered = [one for one, _ in _compared(plan, _ORDERINGS)] + [key.expression for key in find(plan, logical.SortKey)]
     mixed = [one for one, other in _compared(plan, ("=", "<>")) if _has_stored_id(other)]
     for call in find(plan, (logical.Call, logical.AggregateCall, logical.WindowCall)):
@@ -94,8 +96,10 @@ def _check_versions(plan: logical.Plan, derived: Set[int]) -> None:
             ordered += call.arguments
         elif call.signature.startswith(_ID_FUNCTIONS):
             mixed += call.arguments
+
     if any(_is_derived(each, derived) for each in mixed):
         raise _refusal("using xmin as a transaction ID")
+    # Only a numeric order could be mistaken for the order of commits, so sorting the value's text is allowed.
     if any(each.type in _NUMBERS and _is_derived(each, derived) for each in ordered):
         raise _refusal("ordering rows by xmin")
 

@@ -36,20 +36,25 @@ def check_clauses(table: ast.CommonTable, select: ast.Select, names: Sequence[st
     """Raise 42601, 42701 or 0A000 if the clauses do not fit the recursive query `select`, which has these columns."""
     assert select.left is not None
     assert select.right is not None
+
+    # The added columns are computed in the select lists of both arms, so each arm must be a plain SELECT.
     if select.left.operation is not None:
         raise SqlError("0A000", "with a SEARCH or CYCLE clause, the left side of the UNION must be a SELECT")
     if select.right.operation is not None:
         raise SqlError("42601", "with a SEARCH or CYCLE clause, the right side of the UNION must be a SELECT")
     if select.right.distinct is not None or select.right.group_by:
         raise unsupported("DISTINCT or GROUP BY in the recursive term of a query with SEARCH or CYCLE")
+
     added: dict[str, str] = {}
     for clause in table.traversals:
         kind, position = "cycle" if clause.mark is not None else "search", clause.position
+        # The columns that the clause reads must exist, and be listed once.
         for place, name in enumerate(clause.columns):
             if name not in names:
                 raise SqlError("42601", f'{kind} column "{name}" not in WITH query column list', position=position)
             if name in clause.columns[:place]:
                 raise SqlError("42701", f'{kind} column "{name}" specified more than once', position=position)
+        # The columns that it adds must differ from the query's and from each other. SEARCH has no mark column.
         for role, new in (("mark", clause.mark), ("path" if kind == "cycle" else "sequence", clause.path)):
             what = f"{kind} {role} column name"
             if new in names:

@@ -53,6 +53,8 @@ def _with_enabled(
     table = target.table
     if not (table.triggers or target.checked_later or target.referencing):
         return target
+
+    # PostgreSQL enforces foreign keys with triggers, so replica mode and DISABLE TRIGGER turn them off too.
     is_replica = binding.context.get_setting("session_replication_role") == "replica"
     if is_replica or table.disabled_constraints:
         off = table.disabled_constraints
@@ -63,6 +65,8 @@ def _with_enabled(
             ),
             referencing=tuple([pair for pair in target.referencing if not (is_replica or pair[1].oid in off)]),
         )
+
+    # The modes are those of pg_trigger.tgenabled: A fires always, R only in replica mode, and O only outside it.
     modes = "AR" if is_replica else "AO"
     enabled = [each for each in table.triggers if each.enabled in modes and set(each.operations) & set(operations)]
     enabled = [each for each in enabled if each.per_row in per_row]
@@ -70,6 +74,8 @@ def _with_enabled(
         binding.calls_routines = binding.volatile = True
         bound = tuple([_bind_trigger(binding, table, trigger) for trigger in enabled])
         target = replace(target, triggers=bound, schema=binding.catalog.objects[table.schema].name)
+
+    # A referential action writes to other tables, and can run routines there even if this table has no trigger.
     if target.referencing and {"UPDATE", "DELETE"} & set(operations) and _actions_call_routines(binding, table):
         binding.calls_routines = binding.volatile = True
     return target

@@ -471,8 +471,10 @@ def _enum_fact(record: EnumType) -> PgTypeRow:
 def _array_fact(record: UserType, name: str) -> PgTypeRow:
     array = pg_type_rows()[oids.TEXTARRAY]
     oid = type_oids.array_of(record.oid)
-    is_citext = record.oid == type_oids.CITEXT_OID
-    collation = record.collation if isinstance(record, Domain) else DEFAULT_COLLATION if is_citext else 0
+    if isinstance(record, Domain):
+        collation = record.collation
+    else:
+        collation = DEFAULT_COLLATION if record.oid == type_oids.CITEXT_OID else 0
     return array._replace(oid=oid, name=name, element=record.oid, collation=collation, has_modifier=False)
 
 

@@ -53,6 +53,8 @@ def bind_window_call(
         raise SqlError("0A000", "FILTER is not implemented for non-aggregate window functions", position=position)
     check_window(query, node.position)
     condition = bind_clause(query, node.filter, "FILTER") if node.filter else None
+
+    # The arguments are already bound, so a nested window or set-returning call appears as a reference to its column.
     computed = {column.id for window in query.windows for _, column in window.calls}
     sets = {column.id: call.position for call, column in query.set_returning}
     for item in walk((tuple(arguments), condition)):
@@ -61,6 +63,7 @@ def bind_window_call(
             raise SqlError("0A000", what, hint=LATERAL_HINT, position=sets[item.id])
         if isinstance(item, logical.ColumnRef) and item.id in computed:
             raise SqlError("42P20", "window function calls cannot be nested", position=item.position)
+
     window = _window_for(query, node.over)
     call = logical.WindowCall(
         proc_oid=proc.oid,
@@ -72,6 +75,8 @@ def bind_window_call(
         filter=condition,
         star=node.star,
     )
+
+    # Equal calls over one window share a result column. Volatile ones do not, since each must be evaluated.
     is_separate = query.binding.volatile and varies(query, call)
     for existing, column in window.calls:
         if existing == call and not is_separate:

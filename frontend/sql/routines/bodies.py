@@ -117,16 +117,22 @@ def _as_trigger(body: Body, relation: Table | View) -> Body:
     has_gaps = len(live) < len(relation.columns)
 
     def value_of(row: Row | None) -> Any:
-        return None if row is None else record([row[place] for place in places] if has_gaps else row)
+        if row is None:
+            return None
+        return record([row[place] for place in places] if has_gaps else row)
 
     def fire(session: Any, context: Context, arguments: Sequence[Any]) -> Row | None:
         data, old, new = arguments
         if data.relation.columns is not relation.columns and _shape(data.relation) != _shape(relation):
             raise SqlError("55006", f'the columns of "{name}" have changed while it had pending trigger events')
+
+        # The arguments are the variables NEW, OLD, TG_NAME and so on. TG_RELNAME and TG_TABLE_NAME are both the name.
         texts, new_value = data.arguments, value_of(new)
         event = data.name, data.when, data.level, data.operation, oid, name, name, data.schema
         argv = from_zero([*texts]) if texts else None
         result = body(session, context, (new_value, value_of(old), *event, len(texts), argv))
+
+        # A function that returns NULL or an unchanged NEW needs no conversion back.
         if result is None or result is new_value:
             return None if result is None else new
         if not has_gaps:

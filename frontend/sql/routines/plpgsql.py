@@ -151,8 +151,11 @@ def _variable_columns(
 def _declared(
     context: Context, call: CallTypes, variable: tree.Variable, columns: Sequence[logical.Column]
 ) -> logical.Column:
+    """Return the column for a declared variable, resolving %TYPE and %ROWTYPE."""
     types, path, node = call.binding.types, context.search_path, variable.type
     assert node is not None
+
+    # `variable%TYPE` and `variable.field%TYPE` take precedence over a table of the same name.
     if variable.type_of is not None:
         column, fields = columns[variable.type_of[0].number], variable.type_of[1]
         found = (
@@ -160,7 +163,12 @@ def _declared(
         )
         if found:
             return _like(variable, found[0])
-    names = node.names if variable.is_row_type else node.names[:-1] if node.percent_type else []
+
+    # `relation%ROWTYPE` and `relation.column%TYPE` may name a system relation, which is not in the user's catalog.
+    if variable.is_row_type:
+        names = node.names
+    else:
+        names = node.names[:-1] if node.percent_type else []
     systems = [registry.find(schema, names[-1]) for schema in names[-2:-1] or path] if names else []
     for system in filter(None, systems):
         if variable.is_row_type:
@@ -168,10 +176,11 @@ def _declared(
         for name, type_oid, typmod in system.columns:
             if name == node.names[-1]:
                 return call.variable(variable.name, type_oid, typmod)
+
     if node.percent_type:
         return _like(variable, types.referenced_column(node, path))
     if variable.is_row_type:
-        types.relation_fields(names, path)
+        types.relation_fields(names, path)  # Raises an error unless the name is that of a relation.
     type_oid, typmod = types.resolve(node, path)
     if types.fact(type_oid).kind == "p" and type_oid != oids.RECORD:
         raise SqlError("0A000", f'variable "{variable.name}" has pseudo-type {types.name(type_oid)}')

@@ -228,6 +228,9 @@ class _SqlFunction:
                 self.expression = sites.Evaluation(only.layout, only.sql, self._value.finish, only.variables)
 
     def run(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
+        """Run the statements in order, and return the last one's result: a value, or the values of a set."""
+        # PostgreSQL binds all statements before it runs the first, whereas here each is bound when it runs. If an
+        # earlier statement changes what a later one means, the results would differ, so the call is refused.
         result = Result([], 0, None)
         meanings = self._start(session, arguments) if self._later else {}
         before = meanings and session.own_changes()
@@ -240,6 +243,7 @@ class _SqlFunction:
                 what = "DDL or a setting such as search_path that affects a later statement of an SQL function"
                 raise unsupported(what, hint="Write the function in PL/pgSQL, or give it a SET clause.")
             result = query.run(session, arguments)
+
         if self._result == oids.VOID:
             return [] if self._returns_set else None
         record, fetch = result.record, result.fetch
@@ -248,6 +252,9 @@ class _SqlFunction:
             raise _mismatch(
                 self._value.new_query(context, self._value.binder_variables(None)), self._result, _NO_RESULT
             )
+
+        # A single column is the result itself. Several columns are the fields of a row, which is converted to the
+        # declared type unless the function may return any record.
         if len(record.types) == 1 and not (self._takes_any and not Types(context.catalog).is_row(record.types[0])):
             if (row_type := self._row_type) and Types(context.catalog).is_row(record.types[0]):
                 rows = ((row_type.unrounded(context, row[0]),) for row in rows)
@@ -256,6 +263,9 @@ class _SqlFunction:
             values = (record(row) for row in rows)
         else:
             values = (self._row.apply(session, (), record(row), oids.RECORD) for row in rows)
+
+        # The conversions are lazy. A set that is fetched on demand stays so, and any other is stored, where it can
+        # spill.
         if not self._returns_set:
             return next(values, None)
         if fetch is not None:

@@ -68,7 +68,7 @@ def counted(session: Session, numbers: range) -> Iterator[int]:
 def numbers_of(first: int | None, last: int | None, step: int | None, reverse: bool) -> range:
     """Return the values of an integer FOR loop. Raise 22004 for NULL, and 22023 for a step that is not positive."""
     if first is None or last is None or step is None:
-        what = "lower bound" if first is None else "upper bound" if last is None else "BY value"
+        what = ("lower bound", "upper bound", "BY value")[(first, last, step).index(None)]
         raise SqlError("22004", f"{what} of FOR loop cannot be null")
     if step <= 0:
         raise SqlError("22023", "BY value of FOR loop must be greater than zero")
@@ -96,8 +96,12 @@ def slices_of(context: Context, array: Record, dimensions: int, target: int) -> 
     if bool(dimensions) != bool(types.element(target)):
         what = "FOREACH ... SLICE loop variable must" if dimensions else "FOREACH loop variable must not"
         raise SqlError("42804", f"{what} be of an array type")
+
+    # Without SLICE, the loop visits the elements in storage order, whatever the number of dimensions.
     if not dimensions:
         return list(flatten(value)), element
+
+    # Each pass removes one outer dimension. The slices keep the lower bounds of the dimensions that remain.
     parts = [list(value)]
     for _ in range(depth - dimensions):
         parts = [part for each in parts for part in each]
@@ -166,9 +170,11 @@ def not_null(value: Any, name: str) -> Any:
 
 def raise_or_send(session: Session, node: tree.Raise, arguments: Sequence[str | None], values: Values) -> None:
     """Run RAISE, given the texts of its arguments and of its options."""
+    # The format and the condition name count as the options MESSAGE and ERRCODE, so USING may not repeat those.
     options: dict[str, str] = {}
     if node.format is not None:
         texts = iter(["<NULL>" if text is None else text for text in arguments])
+        # `%%` is a percent sign, and `%` takes the next argument.
         pieces = [piece.split("%") for piece in node.format.split("%%")]
         options["message"] = "%".join(first + "".join(next(texts) + each for each in rest) for first, *rest in pieces)
     if node.condition is not None:
@@ -179,12 +185,14 @@ def raise_or_send(session: Session, node: tree.Raise, arguments: Sequence[str | 
         if name in options:
             raise SqlError("42601", f"RAISE option already specified: {name.upper()}")
         options[name] = value
+
+    # The condition is an SQLSTATE or a name, and also the default message. An error cannot have the code of success.
     condition = options.pop("errcode", None) or {"ERROR": "P0001", "WARNING": "01000"}.get(node.severity, "00000")
     sqlstate = condition if SQLSTATE.fullmatch(condition) else sqlstates_of(condition)[0]
     if sqlstate == "00000" and node.severity == "ERROR":
         sqlstate = "P0001"
     error = SqlError(sqlstate, options.pop("message", condition), severity=node.severity, routine="exec_stmt_raise")
-    for name, value in options.items():
+    for name, value in options.items():  # DETAIL, HINT, COLUMN and the others are fields of the error.
         setattr(error, name, value)
     error.is_from_raise = True
     if node.severity == "ERROR":
@@ -266,10 +274,14 @@ class Dynamic:
         if text is None:
             raise SqlError("22004", "query string argument of EXECUTE is null")
         require_standard(session.context, text)
+
+        # The plans depend on the types of the parameters, so those are part of the cache key.
         key = text, tuple([argument.types[0] for argument in arguments])
         found = self._queries.get(key)
         if found is not None:
             return found
+
+        # The statement sees the values of USING as $1, $2 and so on, and none of the routine's variables.
         variables = [tree.Variable(number, f"${number + 1}") for number in range(len(arguments))]
         namespace = tree.Namespace(None, "")
         for variable in variables:
@@ -277,7 +289,7 @@ class Dynamic:
         layout = self._layout._replace(columns=using_columns(arguments))
         try:
             statements = session.parse(text)
-        except SqlError as error:
+        except SqlError as error:  # The position refers to the dynamic text, not to the client's query.
             error.internal_query, error.internal_position, error.position = text, error.position, None
             raise
         if self._rows_max == ON_DEMAND and len(statements) > 1:
@@ -286,6 +298,8 @@ class Dynamic:
             sites.Query(layout, tree.Sql(parsed.statement, text, namespace), self._rows_max, variables)
             for parsed in statements
         ]
+
+        # A loop can generate any number of texts, so the cache is bounded in both their number and their length.
         if len(self._queries) >= DYNAMIC_TEXTS_MAX:
             self._queries.clear()
         if len(text) <= DYNAMIC_TEXT_KEPT_MAX:

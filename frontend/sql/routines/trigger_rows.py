@@ -20,9 +20,12 @@ def names_used(node: tree.Statement, variable: tree.Variable) -> set[str]:
     """Return the field names of a row variable on which a statement depends, ignoring the statements inside it."""
     found: set[str] = set()
     for part in _parts([getattr(node, field.name) for field in fields(node)]):
-        if isinstance(part, tree.Target):
+        if isinstance(part, tree.Target):  # An assignment to `variable.field` depends on that one name.
             found.update([step for step in part.steps[:1] if part.variable is variable and isinstance(step, str)])
             continue
+
+        # A whole row shows all its names to a function, a field selection or a select list. RETURN and RAISE use only
+        # its values.
         passed_on: list[object] = []
         for item in (items := list(ast.nodes(part.statement))):
             if isinstance(item, ast.FunctionCall):
@@ -31,6 +34,8 @@ def names_used(node: tree.Statement, variable: tree.Variable) -> set[str]:
                 passed_on.append(item.operand)
             elif isinstance(item, ast.Target) and not isinstance(node, tree.Return | tree.Raise):
                 passed_on.append(item.expression)
+
+        # `use` is the variable that a name refers to, and the field names that follow it.
         for item in items:
             use = part.namespace.find(item.names) if isinstance(item, ast.ColumnReference) and item.names else None
             if use is not None and use[0] is variable and (use[1] or item in passed_on):
