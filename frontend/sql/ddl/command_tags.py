@@ -69,5 +69,9 @@ def command_name(node: ast.Statement) -> str:
 def event_tag(node: ast.Statement) -> str:
     """Return TG_TAG for a DDL statement, or "" if it fires no event triggers."""
     tag = "CREATE TABLE" if isinstance(node, RestoreTable) else command_name(node)
-    kind = node.object_kind if isinstance(node, ast.Grant) else node.kind if isinstance(node, ast.Comment) else ""
+    kind = ""
+    if isinstance(node, ast.Grant):
+        kind = node.object_kind
+    elif isinstance(node, ast.Comment):
+        kind = node.kind
     return tag if tag in EVENT_TAGS and kind not in (*_WITHOUT_EVENTS, "parameter") else ""

@@ -194,6 +194,32 @@ class Removal:
         for target in self._targets:
             if (extension := self._extension(target)) and extension not in self._chosen:
                 raise names.required_by(self.describe(target), self.describe(extension))
+        self._collect()
+
+        # Parts and named targets need no mention. Anything else requires CASCADE, and is then reported.
+        others = [item for item in self._chosen if item not in self._silent and not self._covered(item)]
+        if others and not self.cascade:
+            raise self._refusal(others)
+        if others:
+            self._announce(others)
+
+        if DropTarget("extension", running := self.environment.draft.extension) in self._chosen:
+            name = self.catalog.objects[running].name
+            raise SqlError("55000", f'cannot drop extension "{name}" because it is being modified')
+        for item in self._chosen:
+            relation = self.catalog.objects.get(item.oid) if item.kind == "relation" else None
+            if isinstance(relation, Table):
+                names.require_no_pending(self.environment, relation, "DROP TABLE")
+
+        # Event triggers learn of every dropped object, and whether the statement named it.
+        if (report := self.environment.report) is not None:
+            named = set(self._targets)
+            for item in self._chosen:
+                report.removed.setdefault(self._address(item), item in named)
+        self._execute()
+
+    def _collect(self) -> None:
+        """Add to `_chosen` all that must go with the targets, breadth first."""
         waiting = list(self._targets)
         while waiting:
             cause = waiting.pop(0)
@@ -202,6 +228,8 @@ class Removal:
                     self._chosen[part] = None
                     waiting.append(part)
                 self._silent.add(part)
+
+            # A member of an extension can only be dropped with the whole extension, which is then the dependent.
             dependents = [self._extension(each) or each for each in self._dependents(cause)]
             dependents += filter(None, map(self._extension, parts))
             for dependent in sorted(dependents, key=partial(self._place, cause)):
@@ -209,23 +237,6 @@ class Removal:
                     self._chosen[dependent] = None
                     self._causes[dependent] = cause
                     waiting.append(dependent)
-        others = [item for item in self._chosen if item not in self._silent and not self._covered(item)]
-        if others and not self.cascade:
-            raise self._refusal(others)
-        if others:
-            self._announce(others)
-        if DropTarget("extension", running := self.environment.draft.extension) in self._chosen:
-            name = self.catalog.objects[running].name
-            raise SqlError("55000", f'cannot drop extension "{name}" because it is being modified')
-        for item in self._chosen:
-            relation = self.catalog.objects.get(item.oid) if item.kind == "relation" else None
-            if isinstance(relation, Table):
-                names.require_no_pending(self.environment, relation, "DROP TABLE")
-        if (report := self.environment.report) is not None:
-            named = set(self._targets)
-            for item in self._chosen:
-                report.removed.setdefault(self._address(item), item in named)
-        self._execute()
 
     def _address(self, item: DropTarget) -> Address:
         """Return the address of a target. What a built-in extension provides has that of the extension."""
@@ -254,70 +265,89 @@ class Removal:
 
     def _parts(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the parts of `item`, which are dropped with it without a notice."""
+        match item.kind:
+            case "relation":
+                yield from self._relation_parts(item)
+            case "type":
+                yield from self._type_parts(item)
+            case "extension":
+                yield from self._extension_parts(item)
+            case "constraint" if not isinstance(self.catalog.objects[item.oid], Domain):
+                yield from self._constraint_parts(item)
+            case "column":
+                yield from self._column_parts(item)
+
+    def _relation_parts(self, item: DropTarget) -> Iterator[DropTarget]:
+        relation = self.catalog.objects[item.oid]
+        # A constraint trigger on another table goes with the relation that its FROM clause names.
+        yield from self._triggers(item, lambda _, trigger: trigger.foreign_table == item.oid)
+        if isinstance(relation, Table | View):
+            yield from self._owned(relation.oid, None)
+        if isinstance(relation, Table):
+            for oid in relation.indexes:
+                yield DropTarget("relation", oid)
+            for constraint in relation.constraints:
+                yield DropTarget("constraint", relation.oid, constraint.oid)
+            yield from self._attachments(relation, None)
+            for partition in relation.partitions:
+                yield DropTarget("relation", partition.table)
+        elif isinstance(relation, Index):
+            # An index takes its constraint along, and its copies on the partitions. An exclusion constraint that was
+            # found as a dependent is not a part, so that it is still reported.
+            owning = DropTarget("constraint", relation.table, relation.constraint)
+            if relation.constraint and not (relation.operators and owning in self._causes):
+                yield owning
+            for child in partitions_of(self.catalog, self.catalog.table(relation.table)):
+                copies = [index for index in self.catalog.indexes_of(child) if index.parent == item.oid]
+                yield from [DropTarget("relation", index.oid) for index in copies]
+
+    def _type_parts(self, item: DropTarget) -> Iterator[DropTarget]:
+        made = self.catalog.objects[item.oid]
+        if isinstance(made, UserRange):
+            yield DropTarget("type", made.multirange)
+        elif isinstance(made, Domain):
+            yield from [DropTarget("constraint", made.oid, each.oid) for each in made.constraints]
+
+    def _extension_parts(self, item: DropTarget) -> Iterator[DropTarget]:
         objects = self.catalog.objects
-        if item.kind == "relation":
-            relation = objects[item.oid]
-            yield from self._triggers(item, lambda _, trigger: trigger.foreign_table == item.oid)
-            if isinstance(relation, Table | View):
-                yield from self._owned(relation.oid, None)
-            if isinstance(relation, Table):
-                for oid in relation.indexes:
-                    yield DropTarget("relation", oid)
-                for constraint in relation.constraints:
-                    yield DropTarget("constraint", relation.oid, constraint.oid)
-                yield from self._attachments(relation, None)
-                for partition in relation.partitions:
-                    yield DropTarget("relation", partition.table)
-            elif isinstance(relation, Index):
-                owning = DropTarget("constraint", relation.table, relation.constraint)
-                if relation.constraint and not (relation.operators and owning in self._causes):
-                    yield owning
-                for child in partitions_of(self.catalog, self.catalog.table(relation.table)):
-                    copies = [index for index in self.catalog.indexes_of(child) if index.parent == item.oid]
-                    yield from [DropTarget("relation", index.oid) for index in copies]
-        elif item.kind == "type":
-            made = objects[item.oid]
-            if isinstance(made, UserRange):
-                yield DropTarget("type", made.multirange)
-            elif isinstance(made, Domain):
-                yield from [DropTarget("constraint", made.oid, each.oid) for each in made.constraints]
-        elif item.kind == "extension":
-            extension = objects[item.oid]
-            assert isinstance(extension, Extension)
-            yield from self._functions(item.oid)
-            yield from [DropTarget.of(objects[each.oid]) for each in extension.members if each.oid in objects]
-            for _, type_oid in contents_of(extension).types:
-                if type_oid in objects:
-                    yield DropTarget("type", type_oid)
-            for relation_oid in extension.relations:
-                yield DropTarget("relation", relation_oid)
-            for class_oid in sorted({class_oid for _, class_oid in self._classed_indexes(item.oid)}):
-                yield DropTarget("operator class", item.oid, class_oid)
-        elif item.kind == "constraint" and not isinstance(objects[item.oid], Domain):
-            constraint = self._constraint(item)
-            if constraint.kind in "pux":
-                yield DropTarget("relation", constraint.index)
-            owner = objects[item.oid]
-            for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
-                yield from [
-                    DropTarget("constraint", child.oid, each.oid)
-                    for each in child.constraints
-                    if each.parent == item.part
-                ]
-        elif item.kind == "column":
-            table = objects[item.oid]
-            if not isinstance(table, Table):
-                return
-            yield from self._owned(table.oid, item.part)
-            yield from self._attachments(table, item.part)
-            for constraint in table.constraints:
-                if item.part in constraint.columns and constraint.kind != "x":
-                    yield DropTarget("constraint", table.oid, constraint.oid)
-            for index in self.catalog.indexes_of(table):
-                used = {part.number for part in index.key} | set(index.include)
-                if item.part in used or (not index.operators and item.part in self._expression_columns(table, index)):
-                    yield DropTarget("relation", index.oid)
-            yield DropTarget("default", table.oid, item.part)
+        extension = objects[item.oid]
+        assert isinstance(extension, Extension)
+        yield from self._functions(item.oid)
+        yield from [DropTarget.of(objects[each.oid]) for each in extension.members if each.oid in objects]
+        for _, type_oid in contents_of(extension).types:
+            if type_oid in objects:
+                yield DropTarget("type", type_oid)
+        for relation_oid in extension.relations:
+            yield DropTarget("relation", relation_oid)
+        for class_oid in sorted({class_oid for _, class_oid in self._classed_indexes(item.oid)}):
+            yield DropTarget("operator class", item.oid, class_oid)
+
+    def _constraint_parts(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the index of a primary key, unique or exclusion constraint, and the copies on the partitions."""
+        constraint = self._constraint(item)
+        if constraint.kind in "pux":
+            yield DropTarget("relation", constraint.index)
+        owner = self.catalog.objects[item.oid]
+        for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
+            yield from [
+                DropTarget("constraint", child.oid, each.oid) for each in child.constraints if each.parent == item.part
+            ]
+
+    def _column_parts(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield what a table defines on one column, even if that involves other columns too."""
+        table = self.catalog.objects[item.oid]
+        if not isinstance(table, Table):
+            return
+        yield from self._owned(table.oid, item.part)
+        yield from self._attachments(table, item.part)
+        for constraint in table.constraints:
+            if item.part in constraint.columns and constraint.kind != "x":
+                yield DropTarget("constraint", table.oid, constraint.oid)
+        for index in self.catalog.indexes_of(table):
+            used = {part.number for part in index.key} | set(index.include)
+            if item.part in used or (not index.operators and item.part in self._expression_columns(table, index)):
+                yield DropTarget("relation", index.oid)
+        yield DropTarget("default", table.oid, item.part)
 
     def _functions(self, extension: int) -> Iterator[DropTarget]:
         """Yield the functions that an extension provides."""
@@ -560,6 +590,7 @@ class Removal:
 
     def describe(self, item: DropTarget) -> str:
         """Describe an object for a message, such as "view v" or "constraint c on table t"."""
+        # An extension's operator classes and functions have no records of their own.
         if item.kind == "operator class":
             named = next(each for each in EXTENSION_CLASSES if each.oid == item.part)
             return f"operator class {named.name} for access method {named.method}"
@@ -567,6 +598,9 @@ class Removal:
             proc = proc_by_oid(item.part)
             shown = ",".join([Types(self.catalog).name(oid) for oid in proc.argument_types])
             return f"function {quote_identifier(written_name(self.catalog, proc)[1])}({shown})"
+
+        # Anything else is a whole record, or a part of one. Domains, composite types and publications each have only
+        # one kind of part.
         relation = self.catalog.objects[item.oid]
         whole = describe_relation(self.environment, relation)
         if item.kind in _WHOLE_OBJECTS:
@@ -579,6 +613,8 @@ class Removal:
         if isinstance(relation, Publication):
             entry = next(entry for entry in relation.tables if entry.oid == item.part)
             return f"publication of {describe_relation(self.environment, self.catalog.table(entry.table))} in {whole}"
+
+        # The parts of a table or view.
         if item.kind == "constraint":
             return f"constraint {quote_identifier(self._constraint(item).name)} on {whole}"
         if item.kind == "policy":
@@ -643,8 +679,32 @@ class Removal:
     def _execute(self) -> None:
         """Drop the collected items: parts first, then whole objects."""
         draft = self.environment.draft
+        self._drop_parts()
+        gone = [item.oid for item in self._chosen if item.kind in _WHOLE_OBJECTS]
+        for oid in gone:
+            self._unlink(oid, gone)
+        draft.drop(*gone)
+
+        # What a child inherited only from a dropped column or constraint becomes its own.
+        for oid in {item.oid for item in self._chosen if item.kind in ("column", "constraint")}:
+            for child in getattr(draft.catalog.objects.get(oid), "children", ()):
+                draft.put(with_orphans_local(draft.catalog, draft.catalog.table(child)))
+
+        self._drop_attributes()
+        self._unpublish(gone)
+
+        # Default privileges that were set for a schema end with it.
+        database = draft.catalog.database
+        defaults = tuple([item for item in database.default_acls if item.schema not in gone])
+        if defaults != database.default_acls:
+            draft.put(msgspec.structs.replace(database, default_acls=defaults))
+
+    def _drop_parts(self) -> None:
+        """Remove the chosen parts from the relations that remain."""
+        draft = self.environment.draft
         for item in self._chosen:
             if self._covered(item):
+                # The part goes with its relation, but the table that a foreign key references has a link to it.
                 if item.kind == "constraint":
                     self._forget_reference(item)
                 continue
@@ -662,35 +722,29 @@ class Removal:
                     draft.put(msgspec.structs.replace(fired, triggers=triggers))
                 case "default":
                     self._change_column(item, default=True)
+
+        # Columns go last, when the constraints and defaults that use them are gone.
         for item in self._chosen:
             if item.kind == "column" and not self._covered(item):
                 self._change_column(item, default=False)
-        gone = [item.oid for item in self._chosen if item.kind in _WHOLE_OBJECTS]
-        for oid in gone:
-            index = draft.catalog.objects.get(oid)
-            if isinstance(index, Index) and index.table not in gone:
-                table = draft.catalog.objects.get(index.table)
-                if isinstance(table, Table):
-                    remaining = tuple(other for other in table.indexes if other != oid)
-                    draft.put(msgspec.structs.replace(table, indexes=remaining))
-            elif isinstance(index, Table) and index.parent and index.parent not in gone:
-                parent = draft.catalog.table(index.parent)
-                others = tuple([each for each in parent.partitions if each.table != oid])
-                draft.put(msgspec.structs.replace(parent, partitions=others))
-            elif isinstance(index, Table):
-                for parent in [draft.catalog.table(each) for each in index.inherits if each not in gone]:
-                    children = tuple([each for each in parent.children if each != oid])
-                    draft.put(msgspec.structs.replace(parent, children=children))
-        draft.drop(*gone)
-        for oid in {item.oid for item in self._chosen if item.kind in ("column", "constraint")}:
-            for child in getattr(draft.catalog.objects.get(oid), "children", ()):
-                draft.put(with_orphans_local(draft.catalog, draft.catalog.table(child)))
-        self._drop_attributes()
-        self._unpublish(gone)
-        database = draft.catalog.database
-        defaults = tuple([item for item in database.default_acls if item.schema not in gone])
-        if defaults != database.default_acls:
-            draft.put(msgspec.structs.replace(database, default_acls=defaults))
+
+    def _unlink(self, oid: int, gone: Items[int]) -> None:
+        """Remove a dropped index, partition or inheritance child from the tables that list it and that remain."""
+        draft = self.environment.draft
+        dropped = draft.catalog.objects.get(oid)
+        if isinstance(dropped, Index) and dropped.table not in gone:
+            table = draft.catalog.objects.get(dropped.table)
+            if isinstance(table, Table):
+                remaining = tuple(other for other in table.indexes if other != oid)
+                draft.put(msgspec.structs.replace(table, indexes=remaining))
+        elif isinstance(dropped, Table) and dropped.parent and dropped.parent not in gone:
+            parent = draft.catalog.table(dropped.parent)
+            others = tuple([each for each in parent.partitions if each.table != oid])
+            draft.put(msgspec.structs.replace(parent, partitions=others))
+        elif isinstance(dropped, Table):
+            for parent in [draft.catalog.table(each) for each in dropped.inherits if each not in gone]:
+                children = tuple([each for each in parent.children if each != oid])
+                draft.put(msgspec.structs.replace(parent, children=children))
 
     def _drop_attributes(self) -> None:
         draft = self.environment.draft

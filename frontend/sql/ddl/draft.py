@@ -347,10 +347,12 @@ def _used_oids(catalog: Catalog) -> Iterable[int]:
 
 def named_roles(item: CatalogObject | None) -> set[int]:
     """Return the OIDs of the roles that an object refers to: as owner, grantee, grantor, group or a policy's target."""
-    if item is None or isinstance(item, Index):
+    if item is None or isinstance(item, Index):  # An index has the owner of its table, and no privileges.
         return set()
     if isinstance(item, Role):
         return {oid for each in item.member_of for oid in (each.role, each.grantor)}
+
+    # Any other object has an owner and an ACL. Some kinds have more ACLs, or name roles outside them.
     found, acls = {item.owner}, [item.acl]
     if isinstance(item, Table | View):
         acls += [column.acl for column in item.columns]
@@ -359,6 +361,7 @@ def named_roles(item: CatalogObject | None) -> set[int]:
     if isinstance(item, Database):
         found.update([each.role for each in item.default_acls])
         acls += [each.acl for each in item.default_acls] + [each.acl for each in item.builtin_acls]
+    # An ACL entry begins with its grantee and grantor.
     return found.union(*[entry[:2] for acl in acls for entry in acl or ()])
 
 

@@ -32,6 +32,8 @@ def _drop_operator(environment: DdlEnvironment, node: ast.Drop, signature: ast.F
     """Report that an operator does not exist. Raise 0A000 if it does, because it is then built in."""
     context, arguments, name = environment.context, signature.arguments or [], ".".join(signature.names)
     binding = StatementBinding(environment.draft.catalog, context.search_path, registry, context)
+
+    # IF EXISTS also skips a missing schema (3F000) or argument type (42704).
     try:
         schema = signature.names[0] if len(signature.names) > 1 else None
         if schema is not None and schema not in registry.SYSTEM_SCHEMAS:
@@ -43,9 +45,13 @@ def _drop_operator(environment: DdlEnvironment, node: ast.Drop, signature: ast.F
             raise
         context.notice("00000", f"{error.message}, skipping")
         return
+
     shown = [binding.types.name(oid) for oid in found]
-    left, right = [0, *found][-2:]
-    keys = [name] if schema is None else signature.names[1:] if schema == "pg_catalog" else []
+    left, right = [0, *found][-2:]  # A prefix operator has no left operand.
+    if schema is None:
+        keys = [name]
+    else:
+        keys = signature.names[1:] if schema == "pg_catalog" else []
     keys += extension_operators(binding.catalog, signature.names[-1], schema)
     if any(operator_named(key, left, right) for key in keys):
         raise unsupported("dropping a built-in operator")

@@ -77,14 +77,17 @@ def _violations(catalog: Catalog, item: CatalogObject) -> Iterator[tuple[str, st
             if count > 1:
                 yield "42710", f'constraint "{name}" for relation "{item.name}" already exists'
     elif isinstance(item, View):
+        # OR REPLACE can add a column whose type contains the view's own row type.
         if any(each.oid == item.oid for each in with_inner_types(catalog, [each.type for each in item.columns])):
             yield "42P16", f"composite type {item.name} cannot be made a member of itself"
     elif isinstance(item, Extension):
+        # An extension's functions have no records, so check the objects of its schema with which they could collide.
         own = {each.name.partition(".")[2] for owner, each in installed_functions(catalog) if owner.oid == item.oid}
         for other in (*[each for each in catalog.all_members(Routine) if each.name in own], *catalog.types):
             if other.schema == item.schema:
                 yield from _violations(catalog, other)
     elif isinstance(item, Routine | UserRange | UserMultirange):
+        # A range type has constructor functions of its own name, which must differ from the routines with that name.
         if not isinstance(item, Routine) and catalog.type(item.schema, item.name) is not item:
             yield "42710", f'type "{item.name}" already exists'
         procs = functions_named(catalog, (), (catalog.objects[item.schema].name, item.name), with_hidden=True)

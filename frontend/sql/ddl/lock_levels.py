@@ -82,8 +82,10 @@ _WITH_RELATION = (
 
 def level_of(statement: ast.Statement) -> int:
     """Return the lock mode that a statement takes on the tables and views that it names or changes."""
+    # The level usually follows from the statement's class. The cases below depend on its form, and have named entries.
     entries: list[type[ast.Statement] | str] = [type(statement)]
     match statement:
+        # Each action has a level, and the strongest applies.
         case ast.AlterTable(kind=kind, actions=actions) if kind != "view":
             entries = [
                 "add foreign key" if each.constraint and each.constraint.references else each.kind for each in actions
@@ -111,7 +113,11 @@ def lock_named(environment: DdlEnvironment, statement: ast.Statement) -> set[int
     if isinstance(statement, ast.CreateTable) and statement.if_not_exists and _find(environment, statement.relation):
         return set()
     catalog, principal, locked = environment.draft.catalog, environment.context.principal, set[int]()
-    privilege = "D" if isinstance(statement, ast.Truncate) else "t" if isinstance(statement, ast.CreateTrigger) else ""
+    privilege = ""  # The privilege that suffices in place of ownership, if any.
+    if isinstance(statement, ast.Truncate):
+        privilege = "D"
+    elif isinstance(statement, ast.CreateTrigger):
+        privilege = "t"
     transaction, checks = environment.transaction, environment.transaction.schema_checks
     assert checks is not None
     lock_count, check_count = len(transaction.locked_keys), len(checks)
@@ -144,17 +150,18 @@ def lock_named(environment: DdlEnvironment, statement: ast.Statement) -> set[int
 
 
 def _targets(statement: ast.Statement) -> Iterator[ast.RelationName]:
+    """Yield the names of the existing relations that a statement must lock."""
     dotted: list[list[str]] = []
     match statement:
         case ast.Truncate():
             yield from [target.relation for target in statement.targets]
-        case ast.CreateTable():
+        case ast.CreateTable():  # The new table needs no lock, but its parents do.
             yield from filter(None, [statement.partition_of, *statement.inherits])
         case ast.CreateView(replace=True):
             yield statement.relation
         case ast.Drop(kind="table" | "view" | "materialized view" | "index"):
             dotted = statement.objects
-        case ast.Drop(kind="trigger" | "policy"):
+        case ast.Drop(kind="trigger" | "policy"):  # The object's own name follows that of its table.
             dotted = [statement.objects[0][:-1]]
         case ast.Comment(kind="table" | "view" | "materialized view" | "column"):
             dotted = [statement.names[:-1] if statement.kind == "column" else statement.names]
@@ -162,6 +169,7 @@ def _targets(statement: ast.Statement) -> Iterator[ast.RelationName]:
             dotted = statement.objects
         case _ if isinstance(statement, _WITH_RELATION) and statement.relation is not None:
             yield statement.relation
+    # The statement itself reports a name with too many or too few parts.
     yield from [names.relation_name(parts) for parts in dotted if 0 < len(parts) <= 3]
 
 

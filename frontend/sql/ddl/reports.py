@@ -147,7 +147,13 @@ def _commands(
 def _with_implied(
     node: ast.CreateTable | ast.AlterTable, command: Command, before: Catalog, changed: list[CatalogObject]
 ) -> Iterator[Command]:
-    """Yield a command on a table among those for the sequences, indexes and foreign keys that come with it."""
+    """Yield a command on a table among those for the sequences, indexes and foreign keys that come with it.
+
+    PostgreSQL expands such a statement into several internal ones, and event triggers see each of them. This function
+    reproduces their order.
+    """
+
+    # Sequences come first, because the columns' defaults refer to them.
     made = [each for each in changed if each.oid not in before.objects]
     sequences = [address_of(each) for each in made if isinstance(each, Sequence)]
     yield from [Command("CREATE SEQUENCE", each) for each in sequences]
@@ -156,7 +162,10 @@ def _with_implied(
         sequences = sequences if "add column" in actions else []
         altered = [each for each in changed if isinstance(each, Sequence) and address_of(each) not in sequences]
         yield from [Command("ALTER SEQUENCE", address_of(each)) for each in altered]
+
     yield command
+
+    # After CREATE TABLE come the defaults and checks that LIKE copies, then the indexes, then the foreign keys.
     if isinstance(node, ast.CreateTable):
         table = next(each for each in made if isinstance(each, Table))
         own = {each.kind for each in table.constraints if not each.parent}
@@ -168,6 +177,8 @@ def _with_implied(
         yield from [Command("CREATE INDEX", address_of(each)) for each in indexes]
         if "f" in own:
             yield command._replace(tag="ALTER TABLE")
+
+    # The last step makes the new sequences OWNED BY their columns.
     yield from [Command("ALTER SEQUENCE", each) for each in sequences]
 
 

@@ -268,11 +268,27 @@ def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> St
 
 
 def _relocate(environment: DdlEnvironment, extension: Extension, schema: Schema) -> None:
+    """Move an extension and its objects to another schema."""
     draft, catalog = environment.draft, environment.draft.catalog
     _require_relocatable(environment, extension, schema)
     for _, oid in contents_of(extension).types:
         if oid in catalog.objects:
             user_types.move(environment, oid, schema)
+    for item in map(catalog.objects.get, _objects_to_move(environment, extension)):
+        if isinstance(item, UserType):
+            user_types.move(environment, item.oid, schema)
+        elif isinstance(item, Relation | Member):
+            _move_member(environment, item, schema)
+    draft.put(msgspec.structs.replace(draft.catalog.extensions[extension.name], schema=schema.oid))
+
+
+def _objects_to_move(environment: DdlEnvironment, extension: Extension) -> list[int]:
+    """Return the OIDs of an extension's relations and members, and of the parts that share their schema.
+
+    Raises:
+        SqlError: 42501 unless the role owns each member, or 0A000 if one is outside the extension's schema.
+    """
+    catalog = environment.draft.catalog
     moving = [*extension.relations]
     for item in [catalog.objects.get(each.oid) for each in extension.members]:
         if isinstance(item, Relation | UserType | Member):
@@ -281,23 +297,28 @@ def _relocate(environment: DdlEnvironment, extension: Extension, schema: Schema)
                 old = catalog.objects[extension.schema].name
                 detail = f'{describe_relation(environment, item)} is not in the extension\'s schema "{old}"'
                 raise SqlError("0A000", f'extension "{extension.name}" does not support SET SCHEMA', detail=detail)
-            parts = (
-                item.indexes if isinstance(item, Table) else [item.multirange] if isinstance(item, UserRange) else []
-            )
-            moving += [item.oid, *parts, *[each.oid for each in catalog.owned_sequences(item.oid)]]
-    for item in map(catalog.objects.get, dict.fromkeys(moving)):
-        if isinstance(item, UserType):
-            user_types.move(environment, item.oid, schema)
-        elif isinstance(item, Relation | Member):
-            moved = msgspec.structs.replace(item, schema=schema.oid)
-            if name_key(moved) in map(name_key, draft.catalog.in_schema(schema.oid, item.name)):
-                kind = "relation" if isinstance(item, Relation) else item.kind_name
-                sqlstate = "42P07" if kind == "relation" else "42723" if isinstance(item, Routine) else "42710"
-                raise SqlError(sqlstate, f'{kind} "{item.name}" already exists in schema "{schema.name}"')
-            if isinstance(item, Table | View):
-                names.require_no_type(environment, schema.oid, item.name)
-            draft.put(moved)
-    draft.put(msgspec.structs.replace(draft.catalog.extensions[extension.name], schema=schema.oid))
+            moving.append(item.oid)
+            if isinstance(item, Table):
+                moving += item.indexes
+            elif isinstance(item, UserRange):
+                moving.append(item.multirange)
+            moving += [each.oid for each in catalog.owned_sequences(item.oid)]
+    return list(dict.fromkeys(moving))
+
+
+def _move_member(environment: DdlEnvironment, item: Relation | Member, schema: Schema) -> None:
+    """Move an object other than a type, unless its name is taken in the new schema."""
+    draft = environment.draft
+    moved = msgspec.structs.replace(item, schema=schema.oid)
+    if name_key(moved) in map(name_key, draft.catalog.in_schema(schema.oid, item.name)):
+        if isinstance(item, Relation):
+            kind, sqlstate = "relation", "42P07"
+        else:
+            kind, sqlstate = item.kind_name, "42723" if isinstance(item, Routine) else "42710"
+        raise SqlError(sqlstate, f'{kind} "{item.name}" already exists in schema "{schema.name}"')
+    if isinstance(item, Table | View):
+        names.require_no_type(environment, schema.oid, item.name)
+    draft.put(moved)
 
 
 def _require_relocatable(environment: DdlEnvironment, extension: Extension, schema: Schema) -> None:

@@ -203,6 +203,28 @@ def _policies(environment: DdlEnvironment, table: Table, roles: Collection[int])
 
 def uses_of(environment: DdlEnvironment, role: int) -> Iterator[str]:
     """Yield a line of DROP ROLE's error detail for each dependency on the role."""
+    yield from _uses_by_objects(environment, role)
+
+    # Large objects are not in the catalog, and there can be any number of them.
+    used = (each for each in names.large_objects(environment).objects() if role in each.roles)
+    for each in islice(used, _LARGE_OBJECTS_SHOWN_MAX):
+        yield f"{'owner of' if each.owner == role else 'privileges for'} large object {each.oid}"
+
+    # The database's own record has the privileges on built-in objects, and the default privileges.
+    database = environment.draft.catalog.database
+    for builtin in database.builtin_acls:
+        if _mentions(builtin.acl, role):
+            yield f"privileges for a built-in {builtin.kind}"
+    for default in database.default_acls:
+        if default.role == role or _mentions(default.acl, role):
+            owner = environment.draft.catalog.objects[default.role].name
+            yield f"privileges for default privileges on new objects belonging to role {owner}"
+
+    yield from _uses_in_other_databases(environment, role)
+
+
+def _uses_by_objects(environment: DdlEnvironment, role: int) -> Iterator[str]:
+    """Yield a line for each object, column and policy that names the role. Ownership hides an object's privileges."""
     for item in _objects(environment):
         described = describe_relation(environment, item)
         if item.owner == role and not isinstance(item, Index):
@@ -216,17 +238,11 @@ def uses_of(environment: DdlEnvironment, role: int) -> Iterator[str]:
             for policy in item.policies if isinstance(item, Table) else ():
                 if role in policy.roles:
                     yield f"target of policy {policy.name} on {described}"
-    used = (each for each in names.large_objects(environment).objects() if role in each.roles)
-    for each in islice(used, _LARGE_OBJECTS_SHOWN_MAX):
-        yield f"{'owner of' if each.owner == role else 'privileges for'} large object {each.oid}"
+
+
+def _uses_in_other_databases(environment: DdlEnvironment, role: int) -> Iterator[str]:
+    """Yield a line for each other database that depends on the role. As in PostgreSQL, it only counts the objects."""
     database = environment.draft.catalog.database
-    for builtin in database.builtin_acls:
-        if _mentions(builtin.acl, role):
-            yield f"privileges for a built-in {builtin.kind}"
-    for default in database.default_acls:
-        if default.role == role or _mentions(default.acl, role):
-            owner = environment.draft.catalog.objects[default.role].name
-            yield f"privileges for default privileges on new objects belonging to role {owner}"
     for catalog in environment.catalogs.by_database.values():
         if catalog.database_oid != database.oid:
             own = [item for item in catalog.objects.values() if not isinstance(item, Role | Database)]

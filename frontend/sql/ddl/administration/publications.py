@@ -264,9 +264,13 @@ def _named(environment: DdlEnvironment, written: Sequence[ast.PublicationTable],
             raise names.missing_relation(environment, node.relation)
         if isinstance(relation, Index):
             raise cannot_open_index(relation.name)
+
+        # Partitions are not added here: they are published through their parent, even if they are attached later.
         reached: Sequence[Relation | registry.VirtualRelation] = [relation]
         if isinstance(relation, Table) and relation.children and not node.only and relation.oid not in found:
             reached = with_descendants(environment.draft.catalog, relation)
+
+        # A table can be reached twice, also through a parent. That is harmless unless the mentions could disagree.
         for each in reached:
             before = found.get(each.oid)
             if before is None:
@@ -328,6 +332,7 @@ def _with_tables(
     """
     entries = list(publication.tables)
     for relation, node, condition in tables:
+        # The checks are in PostgreSQL's order: ownership, existing membership, and then the kind of relation.
         if isinstance(relation, registry.VirtualRelation):
             _refuse_system_relation(environment, relation)
         if not environment.context.principal.owns(relation):
@@ -344,6 +349,7 @@ def _with_tables(
             if kind == "table":
                 kind = "temporary table" if is_temporary(relation.oid) else "unlogged table"
             raise _not_publishable(relation.name, f"{kind}s")
+
         columns = _column_list(relation, node.columns) if node.columns else None
         oid = environment.draft.new_oid()
         entries.append(PublishedRelation(oid=oid, table=relation.oid, columns=columns, filter=condition))

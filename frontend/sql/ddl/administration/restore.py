@@ -174,6 +174,9 @@ class _Restoration:
     def _require_dependencies(self, item: CatalogObject, own: set[int]) -> None:
         """Raise 55000 unless the objects that a record uses, apart from those with the OIDs `own`, still fit it."""
         then, catalog = self._then, self._draft.catalog
+
+        # Collect what the record used at the old snapshot: directly, in its stored texts, and through extensions. An
+        # extension's functions and operator classes have no records, so the extension stands for them.
         used = {*oids_in(item), *named_roles(item)}
         for definition in definitions_of(item):
             used |= {*used_oids(references_of(definition.stored)), *oids_in(references_of(definition.stored))}
@@ -182,6 +185,8 @@ class _Restoration:
             classes = [extension_class(then, part.operator_class, part.type, item.method) for part in item.key]
             needed = {each.extension for each in classes if each is not None}
             used |= {each.oid for each in then.all_of(Extension) if each.name in needed}
+
+        # Each must still exist with the same column types. `rely_on` makes concurrent DDL on it conflict.
         for old in filter(None, [then.objects.get(record_of(then, oid)) for oid in sorted(used - own)]):
             now = catalog.objects.get(old.oid)
             if now is None:

@@ -360,6 +360,9 @@ def drop_role(environment: DdlEnvironment, node: ast.DropRole) -> str:
     if current is None or not (current.superuser or current.create_role):
         detail = "Only roles with the CREATEROLE attribute and the ADMIN option on the target roles may drop roles."
         raise _denied("drop role", detail)
+
+    # As in PostgreSQL, the first pass removes the memberships of all the roles. A membership that one of them has
+    # granted to another then does not count as a dependency in the second pass.
     chosen: list[Role] = []
     for spec in node.roles:
         if spec.kind != "name":
@@ -377,6 +380,7 @@ def drop_role(environment: DdlEnvironment, node: ast.DropRole) -> str:
             raise SqlError("2BP01", f"cannot drop role {role.name} because it is required by the database system")
         role_grants.forget_role(environment, role.oid)
         chosen.append(role)
+
     for role in chosen:
         lines = _uses(environment, role)
         if lines:

@@ -36,21 +36,25 @@ def standard_tag(environment: DdlEnvironment, name: str) -> str:
 
 def database_locale(environment: DdlEnvironment, template: Locale, given: Mapping[str, str]) -> Locale:
     """Return the locale that the options of CREATE DATABASE give, with those of the template as defaults."""
+    # A specific option takes precedence over LOCALE, and LOCALE over the template.
     collate = given.get("lc_collate", given.get("locale", template.collate))
     ctype = given.get("lc_ctype", given.get("locale", template.ctype))
     provider = given.get("locale_provider", "icu" if template.icu else "libc").lower()
     if provider not in ("icu", "libc"):
         raise SqlError("42P17", f"unrecognized locale provider: {given['locale_provider']}")
+
+    # The libc names are checked under either provider, since an ICU database has them too.
     for category, name in (("LC_COLLATE", collate), ("LC_CTYPE", ctype)):
         if not check_locale_name(name):
             hint = "If the locale name is specific to ICU, use ICU_LOCALE." if provider == "icu" else LOCALE_HINT
             raise SqlError("42809", f'invalid {category} locale name: "{name}"', hint=hint)
+
     locale = Locale(collate, ctype)
     if provider == "icu":
         name = given.get("icu_locale", given.get("locale", template.icu))
         if not name:
             raise SqlError("22023", "LOCALE or ICU_LOCALE must be specified")
-        tag = name if name == template.icu else standard_tag(environment, name)
+        tag = name if name == template.icu else standard_tag(environment, name)  # The template's tag is taken as it is.
         locale = replace(locale, icu=tag, rules=given.get("icu_rules", template.rules))
         Collator(locale).check(is_trusted=environment.context.principal.is_superuser)
     for option, what in (("icu_locale", "ICU locale"), ("icu_rules", "ICU rules")):

@@ -109,9 +109,12 @@ def checked_options(options: Sequence[Option], known: dict[str, str | _Range]) -
 
 
 def _checked(name: str, value: str | list[str] | None, rule: str | _Range) -> str:
-    text = "true" if value is None else value
+    """Return the text of an option's value, or raise 22023 if it breaks the option's rule."""
+    text = "true" if value is None else value  # An option without a value means true.
     if isinstance(text, list):
         raise SqlError("22023", f'invalid value for option "{name}": {", ".join(text)}')
+
+    # A rule that is a string names a set of words.
     if rule == _BOOLEAN:
         if parse_boolean(text) is None:
             raise SqlError("22023", f'invalid value for boolean option "{name}": {text}')
@@ -128,10 +131,13 @@ def _checked(name: str, value: str | list[str] | None, rule: str | _Range) -> st
                 detail='Valid values are "local" and "cascaded".',
             )
         return text
+
+    # Any other is a numeric range, and the type of its bounds is that of the option.
     assert isinstance(rule, tuple)
     kind = "integer" if isinstance(rule[0], int) else "floating point"
     try:
         number = float(text)
+        # PostgreSQL reports an overflow of int4 as invalid, not as out of bounds.
         if kind == "integer" and abs(number) >= 2**31:
             raise ValueError(text)
     except ValueError:

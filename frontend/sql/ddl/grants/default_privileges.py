@@ -72,6 +72,8 @@ def alter_default_privileges(environment: DdlEnvironment, node: ast.AlterDefault
     if kind == "n" and node.schemas:
         raise SqlError("0LP01", "cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS")
     chosen = privileges.all_codes(acl_kind, is_grant=action.grant) if letters is None else letters
+
+    # Each pair of role and schema has its own entry. Schema 0 stands for the entry that applies in all schemas.
     context = environment.context
     roles = [names.resolve_role(environment, role).oid for role in node.roles] or [context.role_oid]
     for role in roles:
@@ -79,11 +81,13 @@ def alter_default_privileges(environment: DdlEnvironment, node: ast.AlterDefault
             raise SqlError("42501", "permission denied to change default privileges")
         for schema in [names.find_schema(environment, name).oid for name in node.schemas] or [0]:
             before = _stored(environment.draft.catalog, kind, role, schema)
+            # A schema's entry only adds to that one, so it starts empty instead of with the built-in default.
             default = () if schema else default_acl(acl_kind, role)
             acl = _changed(
                 environment, Access(acl_kind, role, default if before is None else before), action, grantees, chosen
             )
             _store(environment, DefaultAcl(role, schema, kind, acl))
+            # Functions and types are the kinds that PUBLIC may use by default, so an empty ACL differs most for them.
             if kind in "fT" and not schema and not acl:
                 message = f"no role will have privileges on a new {acl_kind}, not even its owner"
                 detail = "PostgreSQL ignores empty default privileges, and grants the usual ones to PUBLIC."

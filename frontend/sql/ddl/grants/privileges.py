@@ -222,11 +222,16 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
     principal, access = context.principal, target.access
     every = GRANTABLE_PRIVILEGES[access.kind]
     wanted = all_codes(access.kind, is_grant=change.grant) if change.letters is None else change.letters
+
+    # The change is recorded under the role, among those that the current one can act as, with the most grant options.
     visible = access if target.context is None else access._replace(acl=target.context.acl + access.acl)
     grantor, held = best_grantor(principal, visible, change.letters or ALL_PRIVILEGES[access.kind])
     held &= options(wanted)
     if not held and not (Principal(principal.catalog, grantor).held(visible) | target.more) & _with_options(every):
         raise denied(target.kind, target.name)
+
+    # A role with some privilege on the object only gets a warning for those that it cannot grant. With ALL PRIVILEGES
+    # (`letters` is None), the warning comes only if it can grant none.
     possible = frozenset([letter for letter in wanted if letter + "*" in held])
     if not possible or (change.letters is not None and possible != wanted):
         how = "granted" if change.grant else "revoked"
@@ -235,6 +240,7 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
         if possible:
             text = f"not all privileges {'were' if change.grant else 'could be'} {how} for {what}"
         context.notice("01007" if change.grant else "01006", text, severity="WARNING")
+
     acl = access.acl
     for grantee in change.grantees:
         now = access._replace(acl=acl)
@@ -423,6 +429,7 @@ def _schemas(environment: DdlEnvironment, node: ast.Grant) -> set[int]:
 
 def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[int, bool]]:
     """Yield (OID, whether it is a system relation) for each relation that the statement names."""
+    # In ALL TABLES IN SCHEMA, views count as tables.
     if node.all_in_schema:
         kinds = (Sequence,) if node.object_kind == "sequence" else (Table, View)
         schemas = _schemas(environment, node)
@@ -433,6 +440,8 @@ def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[i
             if registry.SYSTEM_SCHEMAS[each.schema] in schemas:
                 yield each.oid, True
         return
+
+    # System relations are not in the catalog, so each schema of the search path is tried in both places.
     for parts in node.objects:
         name = names.relation_name(parts)
         for schema_name in (name.schema,) if name.schema is not None else environment.context.search_path:
@@ -448,7 +457,7 @@ def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[i
                 yield relation.oid, False
                 break
         else:
-            names.require_relation(environment, name)
+            names.require_relation(environment, name)  # Raises the error for a missing relation.
 
 
 def _builtin(environment: DdlEnvironment, builtins: BuiltinAcls, kind: BuiltinKind, oid: int, name: str = "") -> Target:

@@ -219,13 +219,18 @@ class _TableCheck:
         return row
 
     def _row_checks(self) -> Iterator[tuple[str, RowCheck]]:
+        """Yield (object name, check) for all that each row must satisfy, and record what cannot be checked."""
         for index in self._indexes:
             yield index.name, self._row_key_check(index) if index.holds_rows else self._index_check(index)
+
+        # Routines need a session, so entries that depend on one cannot be recomputed, only compared with their lists.
         for index in [each for each in self._with_routines if each.has_entry_lists and each.valid]:
             if index.is_ordered and not may_call_routine(self._catalog, index.predicate):
                 yield index.name, self._listed_check(index)
             else:
                 self._skip(f"{index.name} (rows without entries)")
+
+        # A constraint that is NOT VALID may have violating rows. Unique constraints are covered by their indexes.
         for constraint in self._table.constraints:
             if constraint.validated and constraint.kind == "f":
                 if self._depends_on_time_zone(constraint):
@@ -239,9 +244,12 @@ class _TableCheck:
                     yield constraint.name, self._condition_check(constraint.name, constraint.expression)
                 else:
                     self._skip(constraint.name)
+
         for column in self._table.columns:
             if not column.dropped:
                 yield from self._domain_checks(column)
+
+        # A partition's rows must be within the bounds of every level above it.
         above = [each.partition_key for each in ancestors(self._catalog, self._table)]
         if any(may_call_routine(self._catalog, part.expression) for key in above if key for part in key.parts):
             self._skip("partition bound")

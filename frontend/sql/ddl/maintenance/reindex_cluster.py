@@ -42,9 +42,11 @@ WithLocale = TypeVar("WithLocale", Column, KeyPart)
 @executes(ast.Reindex)
 def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
     """Execute REINDEX."""
-    if node.index:
+    if node.index:  # The node is an internal step of a REINDEX, for one index.
         yield from _run_step(environment, node)
         return "REINDEX"
+
+    # TABLESPACE can only name the one tablespace that holds tables.
     for option in node.options:
         if option.name in ("verbose", "concurrently"):
             boolean_option(option.name, option.value)
@@ -54,6 +56,9 @@ def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
         else:
             message = f'unrecognized REINDEX option "{option.name}"'
             raise SqlError("42601", message, position=option.position)
+
+    # The statement names a table or index, a schema, or the database. The system catalogs have no stored indexes, so
+    # REINDEX SYSTEM only checks its arguments.
     principal, database = environment.context.principal, environment.draft.catalog.database
     tables = environment.draft.catalog.all_of(Table)
     if node.relation is not None:
@@ -101,6 +106,7 @@ def _with_versions(parts: tuple[WithLocale, ...]) -> tuple[WithLocale, ...]:
 
 
 def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
+    """Execute REINDEX INDEX or REINDEX TABLE, which include the partitions."""
     assert node.relation is not None
     names.refuse_system_relation(environment, node.relation, "REINDEX")
     found = names.require_relation(environment, node.relation)
@@ -112,6 +118,8 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
     if isinstance(found, Table) and not found.indexes and found.partition_key is None:
         concurrently = " that can be reindexed concurrently" if node.concurrently else " to reindex"
         environment.context.notice("00000", f'table "{found.name}" has no indexes{concurrently}')
+
+    # For a table, all indexes are rebuilt (`chosen` is None). For an index, only it and its copies are.
     table = environment.draft.catalog.table(found.table) if isinstance(found, Index) else found
     catalog = environment.draft.catalog
     tables, chosen = subtree(catalog, table), None
@@ -119,7 +127,7 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
         if found.operators and node.concurrently:
             raise SqlError("0A000", "concurrent index creation for exclusion constraints is not supported")
         chosen = {found.oid}
-        for partition in tables[1:]:
+        for partition in tables[1:]:  # Parents come before their partitions, so one pass finds every level.
             chosen.update([each.oid for each in catalog.indexes_of(partition) if each.parent in chosen])
     yield from _reindex_tables(environment, node, tables, chosen)
 

@@ -78,6 +78,8 @@ def _checked_options(node: ast.Vacuum) -> dict[str, bool]:
     known = _FLAGS if node.analyze_only else _FLAGS | _VACUUM_FLAGS
     flags = dict(known)
     workers, buffers = 0, None
+
+    # The last three options are not flags: a size, a Boolean that may also be `auto`, and a number of workers.
     for option in node.options:
         name, value = option.name, option.value
         if name in known:
@@ -94,6 +96,8 @@ def _checked_options(node: ast.Vacuum) -> dict[str, bool]:
             workers = _workers(value)
         else:
             raise SqlError("42601", f'unrecognized {"ANALYZE" if node.analyze_only else "VACUUM"} option "{name}"')
+
+    # Options may come in any order, so conflicts among them are checked at the end.
     if not node.analyze_only:
         _refuse_combinations(node, flags, workers, buffers)
     return flags

@@ -47,26 +47,12 @@ _OTHERS = ("stype", "mstype", "basetype", "parallel")
 def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> str:
     """Execute CREATE AGGREGATE."""
     schema = names.creation_schema(environment, names.relation_name(node.names))
-    context, options = environment.context, dict[str, ast.TypeName | str | None]()
-    for option in node.options:
-        name = option.name.removesuffix("1")
-        if name in _REFUSED:
-            raise unsupported(f"{name.upper()} in CREATE AGGREGATE", position=option.position)
-        if name in (*_FUNCTIONS, *_TEXTS, *_FLAGS, *_OTHERS):
-            options[name] = option.value
-        else:
-            context.notice("42601", f'aggregate attribute "{option.name}" not recognized', severity="WARNING")
+    context, options = environment.context, _known_options(environment, node)
     _require_complete(options)
-    nodes = node.parameters
-    if (nodes is None) != ("basetype" in options):
-        message = "basetype is redundant with aggregate input type specification"
-        raise invalid("aggregate input type must be specified" if nodes is None else message)
-    if nodes is None:
-        is_any = _text(options["basetype"]).lower() == "any"
-        nodes = [] if is_any else [ast.RoutineParameter("", _name(options["basetype"]))]
-    parameters = parameters_of(environment, nodes, "aggregate")
+    parameters = parameters_of(environment, _written_parameters(node, options), "aggregate")
     if any(each.mode not in "iv" or each.default is not None for each in parameters):
         raise SqlError("0A000", "aggregates cannot have output arguments or default values")
+
     binding = StatementBinding(environment.draft.catalog, context.search_path, registry, context)
     inputs = [each.type for each in parameters]
     texts = {name: _text(options[name]) for name in _TEXTS if name in options}
@@ -75,6 +61,7 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
     states: dict[str, int] = {}
 
     def chosen(option: str, given: Sequence[int], wanted: int = 0) -> tuple[Proc, int]:
+        """Find and record the support function for these argument types. It must return `wanted`, unless that is 0."""
         parts = _name(options[option]).names
         proc, result = _support_function(environment, binding, parts, given)
         if wanted and result != wanted:
@@ -84,6 +71,7 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
         support[option] = proc.oid
         return proc, result
 
+    # An aggregate has a plain implementation and perhaps one for moving window frames, whose options begin with "m".
     results = []
     for mode in ("", "m") if "mstype" in options else ("",):
         state = states[f"{mode}stype"] = resolve_type(environment, _name(options[f"{mode}stype"]))
@@ -92,6 +80,9 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
         if binding.types.fact(state).kind == "p" and state not in POLYMORPHIC:
             raise invalid(f"aggregate transition data type cannot be {binding.types.name(state)}")
         require_inferable(binding.types, state, inputs, "transition")
+
+        # A strict transition function is not called while the state is NULL. Without an initial value, the first input
+        # then becomes the state, so it must have the state's type.
         step = chosen(f"{mode}sfunc", [state, *inputs], state)[0]
         takes_first = inputs and needs_no_conversion(binding, inputs[0], state)
         if f"{mode}initcond" not in texts and step.is_strict and not takes_first:
@@ -99,11 +90,14 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
                 "must not omit initial value when transition function is strict and transition type is not compatible "
                 "with input type"
             )
+        # The initial value is parsed only to report its errors now.
         if f"{mode}initcond" in texts and state not in POLYMORPHIC:
             binding.literal(state, texts[f"{mode}initcond"])
             binding.check_literals()
         if mode and chosen("minvfunc", [state, *inputs], state)[0].is_strict != step.is_strict:
             raise invalid("strictness of aggregate's forward and inverse transition functions must match")
+
+        # Without a final function, the state is the result.
         extra = inputs if f"{mode}finalfunc_extra" in texts else []
         results.append(chosen(f"{mode}finalfunc", [state, *extra])[1] if f"{mode}finalfunc" in options else state)
     require_inferable(binding.types, results[0], inputs)
@@ -114,6 +108,7 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
         )
     if "combinefunc" in options:
         chosen("combinefunc", [states["stype"]] * 2, states["stype"])
+
     routine = Routine(
         oid=0,
         name=node.names[-1],
@@ -131,6 +126,34 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
     )
     store(environment, routine, may_replace=node.replace)
     return "CREATE AGGREGATE"
+
+
+def _known_options(environment: DdlEnvironment, node: ast.CreateAggregate) -> dict[str, ast.TypeName | str | None]:
+    """Return the statement's options by name. As in PostgreSQL, an unknown one only gives a warning."""
+    context, options = environment.context, dict[str, ast.TypeName | str | None]()
+    for option in node.options:
+        name = option.name.removesuffix("1")  # SFUNC1, STYPE1 and INITCOND1 are old spellings.
+        if name in _REFUSED:
+            raise unsupported(f"{name.upper()} in CREATE AGGREGATE", position=option.position)
+        if name in (*_FUNCTIONS, *_TEXTS, *_FLAGS, *_OTHERS):
+            options[name] = option.value
+        else:
+            context.notice("42601", f'aggregate attribute "{option.name}" not recognized', severity="WARNING")
+    return options
+
+
+def _written_parameters(
+    node: ast.CreateAggregate, options: dict[str, ast.TypeName | str | None]
+) -> Sequence[ast.RoutineParameter]:
+    """Return the parameter list. The old syntax has the option BASETYPE instead, where "any" means no parameter."""
+    nodes = node.parameters
+    if (nodes is None) != ("basetype" in options):
+        message = "basetype is redundant with aggregate input type specification"
+        raise invalid("aggregate input type must be specified" if nodes is None else message)
+    if nodes is None:
+        is_any = _text(options["basetype"]).lower() == "any"
+        nodes = [] if is_any else [ast.RoutineParameter("", _name(options["basetype"]))]
+    return nodes
 
 
 def _require_complete(options: dict[str, ast.TypeName | str | None]) -> None:

@@ -66,6 +66,7 @@ def create_routine(environment: DdlEnvironment, node: ast.CreateRoutine) -> str:
     """Execute CREATE FUNCTION or CREATE PROCEDURE."""
     schema = names.creation_schema(environment, names.relation_name(node.names))
     options = _options(node.clauses, is_procedure=node.kind == "procedure")
+
     language = str(options.pop("language", "") or ("sql" if node.standard_body else "")).lower()
     if not language:
         raise invalid("no language specified")
@@ -74,14 +75,17 @@ def create_routine(environment: DdlEnvironment, node: ast.CreateRoutine) -> str:
         raise language_error(language)
     parameters = parameters_of(environment, node.parameters, node.kind)
     result, returns_set = _result(environment, node, parameters)
-    if language == "c":
+    if language == "c":  # The only C function that is accepted is unaccent's, and an SQL body stands in for it.
         language, body = "sql", _unaccent_body(environment, schema.name, parameters)
+
+    # The body is either a string after AS, or an SQL-standard body (RETURN or BEGIN ATOMIC).
     if (body is None) == (node.standard_body is None):
         raise invalid("no function body specified" if body is None else "duplicate function body specified")
     if isinstance(body, list):
         raise invalid(f'only one AS item needed for language "{language}"')
     if body is None and language != "sql":
         raise invalid("inline SQL function body only valid for language SQL")
+
     routine = Routine(
         oid=0,
         name=node.names[-1],
@@ -95,6 +99,8 @@ def create_routine(environment: DdlEnvironment, node: ast.CreateRoutine) -> str:
         is_standard_body=body is None,
         rows=1000.0 if returns_set else 0.0,
     )
+
+    # The routine is stored before its body is checked, so that the body can call it.
     routine = store(environment, _with_clauses(environment, routine, options, node.clauses), may_replace=node.replace)
     _check_types(Types(environment.draft.catalog), routine)
     _check_body(environment, routine, node.body_position)
@@ -132,6 +138,7 @@ def parallel_safety(value: str) -> Literal["s", "r", "u"]:
 def _with_clauses(
     environment: DdlEnvironment, routine: Routine, options: dict[str, Any], clauses: ast.RoutineOptions
 ) -> Routine:
+    """Return the routine with the options and the SET and RESET clauses of CREATE or ALTER applied."""
     context, changes = environment.context, dict[str, Any]()
     for name, value in options.items():
         if name in _FLAGS:
@@ -146,14 +153,19 @@ def _with_clauses(
         raise SqlError("42501", "only superuser can define a leakproof function")
     if "rows" in changes and not routine.returns_set:
         raise SqlError("22023", "ROWS is not applicable when function does not return a set")
+
+    # The clauses apply in order, on top of the settings that the routine already has.
     settings = dict(routine.settings)
     for clause in clauses.settings:
-        if clause.name is None:
+        if clause.name is None:  # RESET ALL
             settings.clear()
             continue
         lowered = clause.name.lower()
         if lowered in (*IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM) or lowered.startswith("transaction_"):
             raise unsupported(f"SET {lowered} in the definition of a routine")
+
+        # FROM CURRENT stores the session's present value. RESET and SET … TO DEFAULT have no text, and remove the
+        # setting.
         text = written_value(clause) if isinstance(clause, ast.Set) else None
         text = context.get_setting(lowered) if isinstance(clause, ast.SetFromCurrent) else text
         context.check_setting(lowered, text)
@@ -188,7 +200,11 @@ def resolve_type(environment: DdlEnvironment, node: ast.TypeName, *, quotes: boo
 def parameters_of(
     environment: DdlEnvironment, nodes: Sequence[ast.RoutineParameter], kind: str
 ) -> tuple[Parameter, ...]:
-    """Check the parameters of a function, procedure or aggregate, and return their records."""
+    """Check the parameters of a function, procedure or aggregate, and return their records.
+
+    The modes are those of pg_proc.proargmodes: IN (i), OUT (o), INOUT (b), VARIADIC (v) and a column of TABLE (t). CALL
+    takes an argument for each OUT parameter too, so the rules of order are stricter for a procedure.
+    """
     found: list[Parameter] = []
     for node in nodes:
         type_oid, is_input = resolve_type(environment, node.type, quotes=False), node.mode in "ibv"
@@ -199,10 +215,14 @@ def parameters_of(
             raise invalid(f"VARIADIC parameter must be the last {'input ' if is_input else ''}parameter")
         if node.mode == "v" and not variadic_element(environment.draft.catalog, type_oid):
             raise invalid("VARIADIC parameter must be an array")
+
+        # A parameter that is only an input may share its name with one that is only an output.
         for other in found:
             overlaps = "b" in (other.mode, node.mode) or (other.mode in "ot") == (node.mode in "ot")
             if node.name and other.name == node.name and overlaps:
                 raise invalid(f'parameter name "{node.name}" used more than once')
+
+        # Only trailing arguments can be omitted, so the parameters with defaults must come last.
         if node.default is not None and not is_input:
             raise invalid("only input parameters can have default values")
         if node.default is None and has_default and is_input:
@@ -224,7 +244,12 @@ def _result(environment: DdlEnvironment, node: ast.CreateRoutine, parameters: Se
     is_table = any(each.mode == "t" for each in outputs)
     if is_table and any(each.mode != "t" for each in outputs):
         raise SqlError("42601", "OUT and INOUT arguments aren't allowed in TABLE functions")
-    required = 0 if not outputs else outputs[0].type if len(outputs) == 1 else oids.RECORD
+
+    # Output parameters determine the result: one gives its type, and several give a record. RETURNS must agree.
+    if len(outputs) > 1:
+        required = oids.RECORD
+    else:
+        required = outputs[0].type if outputs else 0
     if node.returns is None:
         if not required:
             raise invalid("function result type must be specified")
@@ -248,6 +273,7 @@ def require_inferable(types: Types, result: int, inputs: Sequence[int], what: st
 
 
 def _check_types(types: Types, routine: Routine) -> None:
+    """Reject the pseudo-types that the routine's language cannot return or accept, with that language's error."""
     language = "SQL" if routine.language == "sql" else "PL/pgSQL"
     results = (
         (oids.RECORD, oids.VOID) if language == "SQL" else (oids.RECORD, oids.VOID, oids.TRIGGER, oids.EVENT_TRIGGER)
@@ -255,6 +281,8 @@ def _check_types(types: Types, routine: Routine) -> None:
     code = "42P13" if language == "SQL" else "0A000"
     if types.fact(routine.type).kind == "p" and routine.type not in (*results, *POLYMORPHIC):
         raise SqlError(code, f"{language} functions cannot return type {types.name(routine.type)}")
+
+    # Polymorphic parameters need a body that is bound for each call, and only PL/pgSQL accepts `record`.
     others = [each.type for each in routine.parameters if each.type not in (routine.type, oids.RECORD, *POLYMORPHIC)]
     for oid in (*routine.signature, *others):
         if oid in POLYMORPHIC and routine.is_standard_body:
@@ -262,6 +290,7 @@ def _check_types(types: Types, routine: Routine) -> None:
         if types.fact(oid).kind == "p" and oid not in POLYMORPHIC and (oid != oids.RECORD or language == "SQL"):
             what = "have arguments of" if language == "SQL" else "accept"
             raise SqlError(code, f"{language} functions cannot {what} type {types.name(oid)}")
+
     if routine.type == oids.TRIGGER and routine.parameters:
         hint = "The arguments of the trigger can be accessed through TG_NARGS and TG_ARGV instead."
         raise invalid("trigger functions cannot have declared arguments", hint=hint)

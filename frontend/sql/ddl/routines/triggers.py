@@ -139,6 +139,7 @@ def _transition_tables(node: ast.CreateTrigger, relation: Table | View) -> dict[
     """Check the REFERENCING clause, and return its names by "old" and "new"."""
     tables: dict[str, str] = {}
     for side, kind, name in node.transitions:
+        # The checks are in the order of PostgreSQL's CreateTrigger: first the kind of relation.
         if kind == "row":
             raise SqlError(
                 "0A000",
@@ -155,6 +156,8 @@ def _transition_tables(node: ast.CreateTrigger, relation: Table | View) -> dict[
             raise SqlError("0A000", "ROW triggers with transition tables are not supported on partitions")
         if node.per_row and relation.inherits:
             raise SqlError("0A000", "ROW triggers with transition tables are not supported on inheritance children")
+
+        # Then the event. It must be a single one that has such rows: DELETE has no new rows, and INSERT no old ones.
         without, having = ("DELETE", "an INSERT") if side == "new" else ("INSERT", "a DELETE")
         several = "transition tables cannot be specified for triggers with"
         for wrong, sqlstate, message in (
@@ -413,11 +416,13 @@ def _switch(environment: DdlEnvironment, oid: int, action: ast.AlterTableAction)
     """Execute ALTER TABLE … ENABLE or DISABLE TRIGGER. ALL includes foreign keys, which are triggers in PostgreSQL."""
     catalog = environment.draft.catalog
     table = catalog.table(oid)
+    # The modes are those of pg_trigger.tgenabled. Without a name, the action is for USER or ALL triggers.
     mode = "D" if action.kind == "disable trigger" else {"always": "A", "replica": "R"}.get(str(action.value), "O")
     if action.name is not None:
         change_trigger(environment, table, require_trigger(table, action.name), enabled=mode)
         return
     if action.value == "all":
+        # A foreign key has triggers on both of its tables, so those that reference this table count too.
         others = [each for child in table.referenced_by for each in catalog.table(child).constraints]
         keys = [each for each in table.constraints if each.kind == "f"]
         keys += [each for each in others if each.foreign_table == oid]

@@ -256,6 +256,8 @@ def _detached(before: Catalog, catalog: Catalog, oids: Sequence[int]) -> set[int
 def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[int], detached: set[int]) -> None:
     """Raise 0A000 unless the definitions that use the changed relations and types keep their meaning."""
     catalog = environment.draft.catalog
+
+    # Renames and detachments can also affect a definition through a column or parameter of the changed type.
     changed = detached | {
         oid
         for oid in oids
@@ -266,6 +268,8 @@ def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[i
     words = _words([before.objects[oid].name for oid in related])
     if not related:
         return
+
+    # A definition with references is found by their OIDs. One without any can only be found by the words in its text.
     users = {item.oid: item for item in (*catalog.mentioning(*related), *catalog.naming(words))}
     for _, item in sorted(users.items()):
         old, repaired = before.objects.get(item.oid), {}
@@ -275,6 +279,9 @@ def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[i
             is_named = SEPARATOR not in each.stored and any(word in each.stored for word in words)
             if old is None or not (is_named or used & related):
                 continue
+
+            # A definition that this statement has itself replaced may mean something new. For any other whose meaning
+            # changed, resolve its names against the old catalog, and test that form.
             is_kept = {each, each._replace(stored=written_text(each.stored))} & earlier
             if is_kept and not _means_the_same(before, catalog, item.oid, each):
                 repaired[each] = _resolved(before, plain_context(before), old, each)

@@ -154,16 +154,24 @@ def _expanded(binding: StatementBinding, sources: list[ast.FromItem], target: as
         return [target]
     level, columns = binding.spelling.stars[id(node)]
     names = [name for name, _ in columns]
+
+    # `(row).*` becomes one selection per field, unless two fields have the same name.
     if isinstance(node, ast.FieldSelection):
         if len(set(names)) < len(names):
             return [target]
         return [ast.Target(ast.FieldSelection(deepcopy(node.operand), name)) for name in names]
+
+    # `t.*`, or a `*` over a single FROM item, has one qualifier for all columns.
     assert isinstance(node, ast.ColumnReference)
     leaves = [leaf for item in sources for leaf in _leaves(item)]
     if node.names or (len(leaves) == 1 and leaves[0] is not None):
         return _columns(node.names, names)
+
+    # With USING, NATURAL or a repeated item name, each column needs its own spelling.
     if None in leaves or len(set(leaves)) < len(leaves):
         return [_spelled(level, name, value, names.count(name) > 1, binding.types) for name, value in columns]
+
+    # Otherwise `*` is the columns of each item in turn.
     items = {item.name: item for item in level.namespace if item.relation_visible}
     return [each for leaf in leaves for each in _columns([leaf or ""], [column.name for column in items[leaf].columns])]
 

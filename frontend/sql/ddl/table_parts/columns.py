@@ -176,27 +176,20 @@ def define_column(
     if node.name in SYSTEM_COLUMN_NAMES:
         raise SqlError("42701", f'column name "{node.name}" conflicts with a system column name')
     serial = 0 if node.type is None else _serial_type(node.type)
-    if node.type is None:
-        if inherited is None:
-            raise unsupported("CREATE TABLE OF")
-        type_oid, typmod, collation = inherited.type, inherited.typmod, inherited.collation
-    elif serial:
-        if node.type.dimensions:
-            raise SqlError("0A000", "array of serial is not implemented")
-        type_oid, typmod, collation = serial, -1, 0
-        require_usage(environment, Types(environment.draft.catalog), serial)
-    else:
-        type_oid, typmod, collation = column_type(environment, node.name, node.type, node.collation)
+    type_oid, typmod, collation = _declared_type(environment, node, serial, inherited)
     fields = Types(environment.draft.catalog).stored_fields(type_oid)
     column = Column(number=number, name=node.name, type=type_oid, typmod=typmod, collation=collation, fields=fields)
     column = stored_as(environment, with_locale(environment, column), node.storage, node.compression)
+
     sequence: Sequence | None = None
     default: ast.Expression | None = None
     nullable = has_default = False
     constraints: list[ast.Constraint] = []
-    if serial:
+    if serial:  # serial means an integer column that is NOT NULL, with a sequence as its default.
         sequence = owned_sequence(environment, table, node.name, number, type_oid)
         column = msgspec.structs.replace(column, not_null=True)
+
+    # NULL, NOT NULL, DEFAULT and GENERATED are properties of the column, and must neither repeat nor conflict.
     where = f'column "{node.name}" of table "{table.name}"'
     for constraint in node.constraints:
         position = constraint.position
@@ -225,12 +218,29 @@ def define_column(
                 if nullable:
                     raise SqlError("42601", f"conflicting NULL/NOT NULL declarations for {where}", position=position)
                 column, sequence = define_identity(environment, table, column, constraint)
-            case _:
+            case _:  # Keys, checks and foreign keys become constraints of the table.
                 constraints.append(_of_column(constraint, node.name))
+
     _check_default_kinds(column, has_default or bool(serial), where)
     if sequence is not None and serial:
         column = msgspec.structs.replace(column, default=next_value_expression(environment, sequence))
     return DefinedColumn(column, sequence, default, constraints)
+
+
+def _declared_type(
+    environment: DdlEnvironment, node: ast.ColumnDefinition, serial: int, inherited: Column | None
+) -> tuple[int, int, int]:
+    """Return a column's (type OID, modifier, collation). `serial` is the integer type of a serial column, or 0."""
+    if node.type is None:
+        if inherited is None:
+            raise unsupported("CREATE TABLE OF")
+        return inherited.type, inherited.typmod, inherited.collation
+    if serial:
+        if node.type.dimensions:
+            raise SqlError("0A000", "array of serial is not implemented")
+        require_usage(environment, Types(environment.draft.catalog), serial)
+        return serial, -1, 0
+    return column_type(environment, node.name, node.type, node.collation)
 
 
 def _check_default_kinds(column: Column, has_default: bool, where: str) -> None:

@@ -491,15 +491,19 @@ def _referenced_key(environment: DdlEnvironment, table: Table, columns: list[str
         if key is None:
             raise SqlError("42704", f'there is no primary key for referenced table "{table.name}"')
         return catalog.index(key.index), [table.columns[number - 1] for number in key.columns]
+
     referenced = [_foreign_column(table, name) for name in columns]
     numbers = [column.number for column in referenced]
     if len(set(numbers)) != len(numbers):
         raise SqlError("42830", "foreign key referenced-columns list must not contain duplicates")
+
+    # The index must be unique on exactly these columns, in any order. An index that matches but cannot be used is
+    # remembered for the error message.
     deferrable, refused = False, None
     for index in catalog.indexes_of(table):
         parts = [part.number for part in index.key]
         is_usable = index.unique and index.valid and index.predicate is None
-        if not is_usable or 0 in parts or sorted(parts) != sorted(numbers):
+        if not is_usable or 0 in parts or sorted(parts) != sorted(numbers):  # Column number 0 is an expression.
             continue
         if not index.immediate:
             deferrable = True

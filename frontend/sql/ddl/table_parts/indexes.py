@@ -378,6 +378,8 @@ def key_part(
     Args:
         needs_keys: Raise 0A000 for a type that only an index without entries, or an inverted one, can have.
     """
+
+    # As in PostgreSQL, `(column)` and `(column COLLATE c)` count as columns, not as expressions.
     expression: str | None = None
     name, node = element.name, element.expression
     written = element.collation
@@ -385,6 +387,8 @@ def key_part(
         written, node = written or node.names, node.operand
     if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and not node.star:
         name, node = node.names[0], None
+
+    # `own` is the collation that the column or expression has without a COLLATE clause.
     if name is not None:
         column = names.find_column(table, name)
         if column is None:
@@ -403,6 +407,8 @@ def key_part(
     if collation == CONFLICT:
         hint = "Use the COLLATE clause to set the collation explicitly."
         raise SqlError("42P22", "could not determine which collation to use for index expression", hint=hint)
+
+    # Vector and spatial indexes check the type themselves. Other methods need a type that can be encoded in a key.
     catalog, options = environment.draft.catalog, dict[str, str]()
     if method in VECTOR_METHODS:
         operator_class = vector_indexes.checked_class(catalog, element, method, type_oid, typmod)
@@ -413,6 +419,7 @@ def key_part(
             raise unsupported(f"{use} on values of type {Types(catalog).name(type_oid)}")
     if (added := extension_class(catalog, operator_class, type_oid, method)) is not None:
         environment.draft.rely_on(catalog.extensions[added.extension].oid)
+
     compared_as = _compared_as(catalog, operator_class, type_oid) if needs_keys else 0
     return KeyPart(
         number=number,
@@ -420,6 +427,7 @@ def key_part(
         type=type_oid,
         typmod=typmod,
         descending=element.descending,
+        # NULL sorts as the largest value by default.
         nulls_first=element.descending if element.nulls_first is None else element.nulls_first,
         operator_class=operator_class,
         collation=collation if written and collation != own else 0,

@@ -159,7 +159,10 @@ def _inherit_index(
             return
     if index.primary and child.primary_key is not None:
         raise SqlError("42P16", f'multiple primary keys for table "{child.name}" are not allowed')
-    label = "pkey" if index.primary else "idx" if owner is None else "key"
+    if index.primary:
+        label = "pkey"
+    else:
+        label = "idx" if owner is None else "key"
     copy = replace(
         wanted,
         constraint=0 if owner is None else draft.new_oid(child_oid),

@@ -104,6 +104,8 @@ def new_partition(environment: DdlEnvironment, parent: Table, child: Table, node
     """Resolve FOR VALUES or DEFAULT. Raise 42P17 if another partition of `parent` accepts some of the same keys."""
     key, position = parent.partition_key, node.position
     assert key is not None
+
+    # The default partition takes the keys that no other accepts. Hash partitioning has no such keys.
     if node.kind == "default":
         if key.strategy == "h":
             raise SqlError("42P16", "a hash-partitioned table may not have a default partition")
@@ -112,6 +114,7 @@ def new_partition(environment: DdlEnvironment, parent: Table, child: Table, node
             message = f'partition "{child.name}" conflicts with existing default partition "{name}"'
             raise SqlError("42P17", message, position=position)
         return Partition(table=child.oid, is_default=True)
+
     if node.kind != {"r": "range", "l": "in", "h": "hash"}[key.strategy]:
         message = f"invalid bound specification for a {STRATEGIES[key.strategy].lower()} partition"
         raise SqlError("42P16", message, position=position)
@@ -126,6 +129,8 @@ def new_partition(environment: DdlEnvironment, parent: Table, child: Table, node
                 raise SqlError("42P16", f"{word} must specify exactly one value per partitioning column")
         low, high = (_range_bound(environment, parent, key, bound) for bound in (node.values, node.to_values))
         partition = Partition(table=child.oid, low=low, high=high)
+
+    # List and range bounds are both intervals of encoded keys, so one test finds an overlap of either kind.
     bounds = bounds_of(parent)
     for start, end in bounds.intervals(partition):
         if start >= end:
@@ -190,6 +195,7 @@ def _range_bound(
 
 
 def _hash_partition(environment: DdlEnvironment, parent: Table, child: Table, node: ast.PartitionBound) -> Partition:
+    """Resolve FOR VALUES WITH (MODULUS m, REMAINDER r)."""
     numbers: dict[str, int] = {}
     for option in node.options:
         position = option.position
@@ -207,6 +213,8 @@ def _hash_partition(environment: DdlEnvironment, parent: Table, child: Table, no
         raise SqlError("42P16", "modulus for hash partition must be an integer value greater than zero")
     if remainder >= modulus:
         raise SqlError("42P16", "remainder for hash partition must be less than modulus")
+
+    # Each modulus must divide the next larger one. The partitions are sorted by modulus, so the two neighbors suffice.
     smaller = [other for other in parent.partitions if other.modulus <= modulus]
     for other in (*smaller[-1:], *parent.partitions[len(smaller) :][:1]):
         if max(modulus, other.modulus) % min(modulus, other.modulus):
@@ -217,6 +225,8 @@ def _hash_partition(environment: DdlEnvironment, parent: Table, child: Table, no
                 "every hash partition modulus must be a factor of the next larger modulus",
                 detail=f"The new modulus {modulus} {relation} {other.modulus}, {existing}.",
             )
+
+    # One modulus thus divides the other, and two partitions overlap if their remainders agree modulo the smaller.
     for other in parent.partitions:
         if (remainder - other.remainder) % min(modulus, other.modulus) == 0:
             raise _overlap(environment, child, other.table, node.position)

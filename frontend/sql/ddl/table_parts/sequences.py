@@ -74,6 +74,7 @@ def _with_options(
     *,
     new: bool,
 ) -> Sequence:
+    """Return the sequence with the options of CREATE (`new`) or ALTER applied."""
     given: dict[str, Any] = {option.name: option.value for option in without_repeats(options)}
     type_oid = sequence.type
     if "as" in given:
@@ -83,12 +84,17 @@ def _with_options(
         if type_oid not in _LIMITS:
             what = "identity column type" if sequence.owned_by_column and new else "sequence type"
             raise SqlError("22023", f"{what} must be smallint, integer, or bigint")
+
+    # The type and the direction come first, because the default bounds depend on them, and the start on the bounds.
     increment = given.get("increment", sequence.increment)
     if increment == 0:
         raise SqlError("22023", "INCREMENT must not be zero")
     ascending = increment > 0
     minimum, maximum = _bounds(sequence, given, type_oid, ascending, new)
-    start = given.get("start", (minimum if ascending else maximum) if new else sequence.start)
+    if new:
+        start = given.get("start", minimum if ascending else maximum)
+    else:
+        start = given.get("start", sequence.start)
     _check_within("START", start, minimum, maximum)
     cache = given.get("cache", sequence.cache)
     if cache <= 0:
@@ -96,10 +102,11 @@ def _with_options(
     changed = msgspec.structs.replace(
         sequence, type=type_oid, increment=increment, minimum=minimum, maximum=maximum, start=start, cache=cache
     )
+
     if "cycle" in given:
         changed = msgspec.structs.replace(changed, cycle=bool(given["cycle"]))
     if "restart" in given:
-        first = start if given["restart"] is None else given["restart"]
+        first = start if given["restart"] is None else given["restart"]  # RESTART without a value goes back to START.
         _check_within("RESTART", first, minimum, maximum)
         changed = msgspec.structs.replace(changed, first=first, first_is_called=False)
     if "logged" in given or "unlogged" in given:

@@ -302,7 +302,7 @@ def _written_row(transaction: Transaction, key: bytes) -> Generator[Batch, None,
 
 def check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
     """Check a deferrable unique (23505) or exclusion (23P01) constraint, whose entries do not collide on write."""
-    if index.operators:
+    if index.operators:  # An exclusion constraint is checked row by row, with a search of its index.
         for _ in make_readable(environment.transaction):
             yield _YIELD
         exclusion = table_writer(environment, table).exclusions[index.oid]
@@ -310,8 +310,10 @@ def check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> W
             for row_key, stored in chunk:
                 exclusion.validate(environment.transaction, stored, environment.context, row_key)
                 yield _YIELD
-    if index.exclusive or not index.unique:
+    if index.exclusive or not index.unique:  # Such an index has already refused any duplicate, or allows them.
         return
+
+    # An entry is the key followed by the row's key. In index order, duplicates are thus adjacent.
     transaction, decode = environment.transaction, table_decoder(table.columns)
     low = keys.prefix(table.storage, index.index_id)
     scan = transaction.scan(low, keys.successor(low))
@@ -320,6 +322,7 @@ def check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> W
         for entry, suffix in scan.fetch(CHUNK_ROWS):
             key = entry[: -len(suffix)]
             if key == last:
+                # Keys with a NULL are encoded alike, but count as distinct unless the index is NULLS NOT DISTINCT.
                 row = decode(transaction.get(keys.prefix(table.storage, 0) + suffix) or b"")
                 if index.nulls_not_distinct or all(row[part.number - 1] is not None for part in index.key):
                     raise not_unique(environment, table, index, row)

@@ -476,6 +476,9 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
                     "cannot alter type of a column used by a generated column",
                     detail=f'Column "{column.name}" is used by generated column "{other.name}".',
                 )
+
+    # Views, routines with an SQL-standard body and policies record the columns that they use. The policy may be another
+    # table's. Each kind has its own pass, so the error does not depend on the order of `users`.
     users = draft.catalog.mentioning(oid)
     for view in users:
         if isinstance(view, AnyView) and (oid, column.number) in view.column_uses:
@@ -487,6 +490,8 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
         for policy in reader.policies if isinstance(reader, Table) else ():
             if (oid, column.number) in policy.column_uses:
                 raise refusal("in a policy definition", f"policy {policy.name} on table {reader.name}")
+
+    # A trigger uses a column in UPDATE OF or in WHEN.
     for trigger in table.triggers:
         if column.number in trigger.columns_used:
             raise refusal("in a trigger definition", f"trigger {trigger.name} on table {table.name}")

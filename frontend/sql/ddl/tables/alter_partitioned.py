@@ -173,9 +173,12 @@ def copies_of(environment: DdlEnvironment, table: Table, constraint: Constraint)
 
 
 def _check(environment: DdlEnvironment, table: Table, action: Action, only: bool) -> None:
+    """Raise PostgreSQL's error if the table's place in its tree rules out the action. `only` is ALTER TABLE ONLY."""
     catalog, kind = environment.draft.catalog, action.kind
     column = names.find_column(table, action.name or "") if kind in _ON_COLUMNS else None
     has_children = bool(table.partitions or table.children)
+
+    # Most refusals depend only on the kind of action. If its column is missing, the action itself reports that.
     for applies, refusals in (
         (table.parent, _NOT_ON_PARTITIONS),
         (column is not None and inherited_from(catalog, table, column), _NOT_ON_INHERITED),
@@ -185,6 +188,8 @@ def _check(environment: DdlEnvironment, table: Table, action: Action, only: bool
     ):
         if applies and kind in refusals and (column is not None or kind not in _ON_COLUMNS):
             raise SqlError(refusals[kind][0], refusals[kind][1].format(action.name))
+
+    # The rest keep a column consistent across the tree: in partition keys, in its type, and in NOT NULL.
     if column is not None and kind in ("drop column", "alter column type"):
         for each in subtree(catalog, table):
             if names.require_column(each, column.name).number in partition_keys.key_columns(environment, each):
@@ -204,6 +209,13 @@ def _check(environment: DdlEnvironment, table: Table, action: Action, only: bool
         and any(each.kind == "identity" for each in action.column.constraints)
     ):
         raise SqlError("42P16", "cannot recursively add identity column to table that has child tables")
+    _check_constraint(environment, table, action, only)
+
+
+def _check_constraint(environment: DdlEnvironment, table: Table, action: Action, only: bool) -> None:
+    """Refuse an action on an existing constraint that would make it differ between a parent and its children."""
+    catalog, kind = environment.draft.catalog, action.kind
+    has_children = bool(table.partitions or table.children)
     name = action.name if action.constraint is None else action.constraint.name
     constraint = next((each for each in table.constraints if each.name == name), None)
     if constraint is None:

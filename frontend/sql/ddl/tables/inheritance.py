@@ -84,6 +84,8 @@ def merged_columns(
     catalog, notice = environment.draft.catalog, environment.context.notice
     merged: dict[str, DefinedColumn] = {}
     defaults: dict[str, list[tuple[Table, str]]] = {}
+
+    # Columns of the same name in several parents become one, at the place of the first.
     for parent in parents:
         for column in [each for each in parent.columns if not each.dropped]:
             if (earlier := merged.get(column.name)) is None:
@@ -94,6 +96,8 @@ def merged_columns(
             merged[column.name] = DefinedColumn(copy, None, None, [])
             if column.default is not None:
                 defaults.setdefault(column.name, []).append((parent, column.default))
+
+    # A column of the child is appended, or merged with the inherited one at that column's place.
     for defined in own:
         column, earlier = defined.column, merged.get(defined.column.name)
         if earlier is None:
@@ -108,11 +112,14 @@ def merged_columns(
                 column = replace(column, stored=column.stored or layout_of(column.type).storage)
             column = _merged(environment, earlier.column, column, is_inherited=False)
             inherited.check_generation(earlier.column, defined)
+            # A default of the child overrides the inherited ones, which then need not agree.
             if defined.default is not None or defined.column.default is not None or column.identity:
                 column = replace(column, default=defined.column.default)
                 defaults.pop(column.name, None)
         sequence = defined.sequence and replace(defined.sequence, owned_by_column=column.number)
         merged[column.name] = defined._replace(column=column, sequence=sequence)
+
+    # Parents may spell the same default differently, so the meanings are compared.
     for name, given in defaults.items():
         if len(given) > 1 and len({meaning_in(catalog, parent, text) for parent, text in given}) > 1:
             what, remedy = ("default values", "default")

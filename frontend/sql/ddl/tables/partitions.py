@@ -192,6 +192,7 @@ def _attach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
 
 
 def _detach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTableAction) -> Work:
+    """Execute DETACH PARTITION, after which the partition is a table of its own."""
     assert action.relation is not None
     draft = environment.draft
     parent, child = _partitioned(environment, oid), names.require_relation(environment, action.relation)
@@ -199,9 +200,12 @@ def _detach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
         raise SqlError("55000", "cannot detach partitions concurrently when a default partition exists")
     if not isinstance(child, Table) or child.parent != oid:
         raise SqlError("42P01", f'relation "{child.name}" is not a partition of relation "{parent.name}"')
+    # CONCURRENTLY takes a single transaction here, so there is never anything to finalize.
     if action.value == "finalize":
         detail = "There's no pending concurrent detach."
         raise SqlError("55000", f'cannot complete detaching partition "{child.name}"', detail=detail)
+
+    # The rows leave the parent, so no foreign key may still need them. The locks keep writers from adding a reference.
     environment.lock_tables(subtree(draft.catalog, child), ACCESS_EXCLUSIVE)
     for referencing, _ in references_to(draft.catalog, parent):
         environment.lock_tables(subtree(draft.catalog, referencing), DDL_SHARE)
@@ -209,9 +213,13 @@ def _detach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
         names.require_no_pending(environment, table, "ALTER TABLE")
         draft.hold(table)
     yield from _require_unreferenced(environment, parent, child)
+
+    # As in PostgreSQL, CONCURRENTLY leaves the former bound as a CHECK constraint.
     if action.value == "concurrently":
         yield from bound_checks.add_bound_check(environment, child)
         child = draft.catalog.table(child.oid)
+
+    # The table keeps its copies of the parent's constraints and indexes, but loses those of the triggers.
     kept = [
         replace(each, parent=0, is_detached_copy=True)
         if each.parent and each.kind != "c" and not each.no_inherit
@@ -232,12 +240,15 @@ def _require_unreferenced(environment: DdlEnvironment, parent: Table, child: Tab
     catalog, context = environment.draft.catalog, environment.context
     numbers = column_numbers(parent, child)
     for referencing, declared in references_to(catalog, parent):
+        # Point the foreign key at the partition, and look up the key of every referencing row there.
         referenced = tuple([numbers[number] for number in declared.foreign_columns])
         finder = parent_finder(catalog, child, replace(declared, foreign_table=child.oid, foreign_columns=referenced))
         for leaf in leaves(catalog, referencing):
+            # Each partition of the referencing table may have its columns in another order.
             places = [column_numbers(referencing, leaf)[number] - 1 for number in declared.columns]
             for chunk in table_rewrite.table_rows(environment, leaf):
                 for values in [tuple([row[place] for place in places]) for _, row in chunk]:
+                    # A key with a NULL references nothing.
                     key = None if None in values else in_parent_types(referencing, parent, declared, values, context)
                     if key is not None and finder.find(environment.transaction, key) is not None:
                         columns = [leaf.columns[place] for place in places]
@@ -253,7 +264,7 @@ def _require_unreferenced(environment: DdlEnvironment, parent: Table, child: Tab
                             if is_shown
                             else None,
                         )
-                yield []
+                yield []  # Yield after each chunk, so that other sessions can run.
 
 
 HANDLERS: dict[str, Callable[[DdlEnvironment, int, ast.AlterTableAction], Work]] = {

@@ -189,9 +189,13 @@ class _Constraints(ObjectKind):
             raise SqlError("42704", f'constraint "{old}" for table "{found.name}" does not exist')
         if any(item.name == node.new_name for item in found.all_constraints):
             raise SqlError("42710", f'constraint "{node.new_name}" for relation "{found.name}" already exists')
+
+        # A constraint trigger shares the names of the constraints, but is stored with the triggers.
         if triggers.change_constraint(environment, found, old, name=node.new_name):
             return
         changes: dict[int, CatalogObject] = {found.oid: _with_constraint_name(found, constraint.oid, node.new_name)}
+
+        # Inherited checks are matched by name, so a rename must begin at their origin and reach every descendant.
         is_inheritable = inheritable_check(found, old) is not None
         if is_inheritable:
             require_one_origin(environment, found, old, 'cannot rename inherited constraint "{}"', is_check=True)
@@ -202,6 +206,8 @@ class _Constraints(ObjectKind):
             if any(item.name == node.new_name for item in child.constraints):
                 raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
             changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)
+
+        # The index of a primary key, unique or exclusion constraint has the constraint's name.
         if constraint.kind in "pux":
             names.check_free_name(environment, found.schema, node.new_name)
             index = environment.draft.catalog.index(constraint.index)

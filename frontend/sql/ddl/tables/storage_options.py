@@ -108,12 +108,16 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
     if isinstance(sequence, Sequence):
         environment.draft.put(msgspec.structs.replace(sequence, unlogged=unlogged))
         return
+
     table = catalog.table(oid)
     if is_temporary(oid):
         message = f'cannot change logged status of table "{table.name}" because it is temporary'
         raise names.table_error(environment, table, "42P16", message)
     if table.unlogged == unlogged:
         return
+
+    # A logged table may not reference an unlogged one. So SET UNLOGGED examines the tables that reference this one, and
+    # SET LOGGED those that it references.
     for owner in [catalog.table(one) for one in table.referenced_by] if unlogged else [table]:
         for constraint in owner.constraints:
             other = owner if unlogged else catalog.objects.get(constraint.foreign_table)
@@ -128,6 +132,8 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
             f'cannot change table "{table.name}" to unlogged because it is part of a publication',
             detail="Unlogged relations cannot be replicated.",
         )
+
+    # The sequences of serial and identity columns follow their table.
     owned = catalog.owned_sequences(oid)
     sequences = [msgspec.structs.replace(item, unlogged=unlogged) for item in owned]
     environment.draft.put(msgspec.structs.replace(table, unlogged=unlogged), *sequences)

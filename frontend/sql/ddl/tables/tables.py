@@ -273,6 +273,7 @@ def _like_constraints(
         return
     draft = environment.draft
     with_comments = "comments" in node.including
+
     if "constraints" in node.including:
         for constraint in source.constraints:
             if constraint.kind != "c":
@@ -286,14 +287,19 @@ def _like_constraints(
                 is_local=True,
             )
             table = draft.catalog.table(table_oid)
+            # The table has also inherited a check of this name.
             if (same := inheritable_check(table, copied.name)) is not None and not same.is_local:
                 constraints.merge_check(environment, table, same, copied)
                 merged = msgspec.structs.replace(same, is_local=True, comment=copied.comment)
                 draft.put(constraints.with_replaced(table, merged))
             else:
                 draft.put(constraints.with_constraint(table, copied))
+
+    # Objects that are attached to the table, such as extended statistics, are copied by their own kinds.
     for kind in [kind for kind in KINDS.values() if kind.keyword in node.including]:
         kind.copy_like(environment, source.oid, draft.catalog.table(table_oid), mapping, with_comments=with_comments)
+
+    # INCLUDING INDEXES also copies the primary key, unique and exclusion constraints that own them.
     if "indexes" in node.including:
         for index in draft.catalog.indexes_of(source):
             owner = next((item for item in source.constraints if item.oid == index.constraint), None)
@@ -308,6 +314,7 @@ def _copy_index(
     mapping: dict[int, int],
     with_comments: bool,
 ) -> None:
+    """Copy an index for LIKE, and its constraint `owner`, if any. `mapping` gives the new number of each column."""
     draft = environment.draft
     numbers = tuple(mapping[part.number] if part.number else 0 for part in index.key)
     include = tuple(mapping[number] for number in index.include)
@@ -316,8 +323,17 @@ def _copy_index(
         msgspec.structs.replace(part, number=number, locale=part.locale and with_version(part.locale))
         for part, number in zip(index.key, numbers, strict=True)
     ]
-    label = "pkey" if index.primary else "excl" if index.operators else "key" if owner is not None else "idx"
+
+    # The copy gets a generated name, with PostgreSQL's suffix for its kind.
+    if index.primary:
+        label = "pkey"
+    elif index.operators:
+        label = "excl"
+    else:
+        label = "key" if owner is not None else "idx"
     name = indexes.choose_copy_name(environment, table, parts, include, label)
+
+    # The new table is empty, so its primary key can hold the rows, even if the source got its key later.
     copied = msgspec.structs.replace(
         index,
         oid=draft.new_oid(table.oid),

@@ -44,6 +44,8 @@ def _recursive(node: ast.CreateView) -> ast.Select:
 def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
     """Execute CREATE VIEW. OR REPLACE may append columns, but raises 42P16 if it changes existing ones."""
     query = expressions.bind_view(environment, _recursive(node) if node.recursive else node.query)
+
+    # A view of a temporary relation cannot outlive it, so it becomes temporary too.
     persistence = node.persistence
     if persistence == "permanent" and any(map(is_temporary, query.relations)):
         environment.context.notice("00000", f'view "{node.relation.name}" will be a temporary view')
@@ -51,6 +53,7 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
     schema = names.creation_schema(environment, node.relation, persistence)
     if len(node.columns) > len(query.columns):
         raise SqlError("42601", "CREATE VIEW specifies more column names than columns")
+
     old = environment.draft.catalog.relation(schema.oid, node.relation.name)
     if not node.replace:
         names.check_free_name(environment, schema.oid, node.relation.name)
@@ -60,6 +63,7 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
         names.require_owner(environment, old)
         if not isinstance(old, View):
             raise names.not_a(old, "view")
+
     columns = _columns(environment, node, query)
     options = checked_options(node.options, VIEW_OPTIONS)
     if node.check_option and "check_option" in options:
@@ -67,6 +71,8 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
     check_option = node.check_option or options.pop("check_option", "")
     if old is not None:
         _check_replacement(environment, old, columns)
+
+    # A replaced view keeps its identity: its OIDs, owner, privileges, triggers and comments. Its options are replaced.
     draft = environment.draft
     owner = names.current_role_oid(environment) if old is None else old.owner
     view = View(
@@ -87,6 +93,7 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
         acl=initial_acl(draft.catalog, "r", owner, schema.oid) if old is None else old.acl,
         version=0 if old is None else old.version,
     )
+
     if old is not None and old.oid in query.relations:
         raise SqlError("42P17", f'infinite recursion detected in rules for relation "{old.name}"')
     put_view(environment, view, check_option)

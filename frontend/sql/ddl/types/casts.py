@@ -37,22 +37,28 @@ def create_cast(environment: DdlEnvironment, node: CreateCast) -> str:
     for oid in (source, target):
         require_usage(environment, types, oid)
         draft.rely_on(record_of(draft.catalog, oid))
+
+    # Casts are looked up between base types, so one for a domain is stored but never applied.
     domain = next((side for side, oid in sides.items() if types.fact(oid).kind == "d"), None)
     if domain is not None:
         message = f"cast will be ignored because the {domain} data type is a domain"
         environment.context.notice("42809", message, severity="WARNING")
+
+    # The cast is WITH FUNCTION, WITHOUT FUNCTION (binary), or WITH INOUT, which needs no check.
     proc = None if node.function is None else find_function(environment, "function", node.function)
     if proc is not None:
         _check_function(types, proc, source, target)
         rely_on_function(environment, proc.oid)
     elif node.method == "b":
         _check_binary(environment, source, target)
+    # A cast to the same type can only apply a type modifier.
     if source == target and (proc is None or proc.argument_count < 2):
         raise SqlError("42P17", "source data type and target data type are the same")
     if (source, target) in draft.catalog.casts or _is_built_in(types, source, target):
         raise SqlError("42710", f"{_described(environment, source, target)} already exists")
     if domain is None:
         _require_supported(types, source, target, node.method, proc)
+
     draft.put(
         UserCast(
             oid=draft.new_oid(), name="", database=draft.catalog.database_oid, source_type=source, target_type=target,
@@ -84,6 +90,7 @@ def _check_function(types: Types, proc: Proc, source: int, target: int) -> None:
 
 
 def _check_binary(environment: DdlEnvironment, source: int, target: int) -> None:
+    """Raise 42501 or 42P17 unless a value of one type may be taken for the other without conversion."""
     if not environment.context.principal.is_superuser:
         raise SqlError("42501", "must be superuser to create a cast WITHOUT FUNCTION")
     pg_type = registry.find("pg_catalog", "pg_type")
@@ -91,6 +98,8 @@ def _check_binary(environment: DdlEnvironment, source: int, target: int) -> None
     one, other = [row for oid in (source, target) for row in pg_type.lookup(0, oid, environment.context)]
     if any(one[place] != other[place] for place in _LAYOUT_COLUMNS):
         raise SqlError("42P17", "source and target data types are not physically compatible")
+
+    # PostgreSQL's values of these kinds contain OIDs of their type, and a domain's constraints would be skipped.
     facts = map(Types(environment.draft.catalog).fact, (source, target))
     kinds = ["a" if fact.element and fact.category == "A" else fact.kind for fact in facts]
     for kind, noun in {"c": "composite", "e": "enum", "a": "array"}.items():

@@ -42,7 +42,8 @@ def create_collation(environment: DdlEnvironment, node: ast.CreateCollation) -> 
     return "CREATE COLLATION"
 
 
-def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) -> Locale:
+def _options_by_name(written: Sequence[ast.Option]) -> dict[str, ast.Option]:
+    """Return the options of CREATE COLLATION. Raise 42601 for one that is unknown, repeated or lacks its value."""
     options: dict[str, ast.Option] = {}
     for option in without_repeats(written):
         position = option.position
@@ -51,9 +52,17 @@ def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) 
         if option.value is None and option.name != "deterministic":
             raise SqlError("42601", f"{option.name} requires a parameter")
         options[option.name] = option
+    return options
+
+
+def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) -> Locale:
+    """Return the locale that the options of CREATE COLLATION describe."""
+    options = _options_by_name(written)
     if "locale" in options and ("lc_collate" in options or "lc_ctype" in options):
         detail = "LOCALE cannot be specified together with LC_COLLATE or LC_CTYPE."
         raise SqlError("42601", "conflicting or redundant options", detail=detail)
+
+    # FROM copies the locale of another collation.
     if "from" in options:
         if len(options) > 1:
             detail = "FROM cannot be specified together with any other options."
@@ -62,6 +71,8 @@ def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) 
         if source.oid == DEFAULT_COLLATION:
             raise SqlError("42P17", 'collation "default" cannot be copied')
         return with_version(source.locale)
+
+    # Otherwise ICU needs LOCALE. libc needs LC_COLLATE and LC_CTYPE, and LOCALE sets both.
     values = {name: str(option.value) for name, option in options.items()}
     is_deterministic = "deterministic" not in options or boolean_option("deterministic", options["deterministic"].value)
     provider = values.get("provider", "libc").lower()
@@ -72,7 +83,7 @@ def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) 
             raise SqlError("42P17", f'parameter "{needed}" must be specified')
     if provider == "icu":
         locale = Locale(icu=standard_tag(environment, values["locale"]), rules=values.get("rules", ""))
-    elif not is_deterministic:
+    elif not is_deterministic:  # Only ICU has nondeterministic comparison and custom rules.
         raise SqlError("0A000", "nondeterministic collations not supported with this provider")
     elif "rules" in values:
         raise SqlError("42P17", "ICU rules cannot be specified unless locale provider is ICU")
@@ -85,6 +96,7 @@ def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) 
                 raise SqlError(
                     "22023", f'could not create locale "{name}": No such file or directory', hint=LOCALE_HINT
                 )
+
     locale = replace(locale, is_deterministic=is_deterministic)
     Collator(locale).check(is_trusted=environment.context.principal.is_superuser)
     return with_version(locale, values.get("version", ""))

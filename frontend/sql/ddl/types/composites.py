@@ -113,20 +113,25 @@ def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.Att
         if place >= 0:
             raise SqlError("42701", f'column "{action.name}" of relation "{record.name}" already exists')
         return [*attributes, _attribute(environment, action.definition, len(attributes) + 1)]
+
+    # The other actions need an existing attribute. PostgreSQL words the error differently for RENAME.
     if place < 0:
         message = f'column "{action.name}" of relation "{record.name}" does not exist'
         if action.kind == "rename":
             raise SqlError("42703", f'column "{action.name}" does not exist')
         names.report_missing(environment, "42703", message, skips=action.if_exists)
         return None
+
     if action.kind == "rename":
         if any(item.name == action.new_name and not item.dropped for item in attributes):
             raise SqlError("42701", f'column "{action.new_name}" of relation "{record.name}" already exists')
         attributes[place] = msgspec.structs.replace(attributes[place], name=action.new_name)
     elif action.kind == "drop":
+        # Other objects may depend on the attribute, and `Removal` stores the type without it.
         Removal(environment, cascade=action.cascade).run(DropTarget("attribute", record.oid, place + 1))
         return None
     else:
+        # ALTER ATTRIBUTE … TYPE converts neither stored values nor definitions, so none may use the attribute.
         assert action.definition is not None
         _require_unused(environment, record)
         for user in users_of(environment.draft.catalog, (record.oid, place + 1)):

@@ -163,6 +163,8 @@ def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping)
             raise SqlError("22023", f'token type "{alias}" does not exist')
     given = tuple([objects.require(context, TextSearchDictionary, parts).oid for parts in node.dictionaries])
     _rely_on(environment, given)
+
+    # REPLACE without FOR applies to all token types. Its two dictionaries are the old and the new one.
     mappings = dict(item.mappings)
     for alias in dict.fromkeys(node.token_types or aliases):
         kind = aliases[alias]
@@ -175,7 +177,8 @@ def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping)
                 environment, "42704", f'mapping for token type "{alias}" does not exist', skips=node.if_exists
             )
         else:
-            mappings[kind] = given
+            mappings[kind] = given  # DROP gives no dictionaries, and empty mappings are removed below.
+
     _require_no_build(environment, item)
     environment.draft.put(replace(item, mappings=tuple(sorted([pair for pair in mappings.items() if pair[1]]))))
     return "ALTER TEXT SEARCH CONFIGURATION"

@@ -178,6 +178,7 @@ def _no_label(label: str) -> SqlError:
 
 
 def _with_label(environment: DdlEnvironment, record: EnumType, node: ast.AlterEnum) -> EnumType:
+    """Return the enum with the label of ADD VALUE inserted: BEFORE or AFTER its neighbor, or else at the end."""
     labels = list(record.labels)
     place = len(labels)
     if node.place:
@@ -185,8 +186,12 @@ def _with_label(environment: DdlEnvironment, record: EnumType, node: ast.AlterEn
         if place < 0:
             raise _no_label(node.neighbor)
         place += node.place == "after"
+
+    # Stored values are ordered by their keys, so the new key must fit between the existing ones, which cannot change.
     before = labels[place - 1].key if place else ""
     key = key_between(before, labels[place].key) if place < len(labels) else key_after(before)
+
+    # `order` is only shown in pg_enum. When a float4 has no room between the neighbors, all are renumbered.
     order = _shown_order([label.order for label in labels], place)
     labels.insert(place, UncommittedLabel(environment.draft.new_oid(), node.label, key, order))
     if order in (
