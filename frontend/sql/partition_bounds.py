@@ -61,9 +61,13 @@ class Bounds:
         self._collators = [
             collator_of(part.locale) if has_ordered_keys(part.type) else INDETERMINATE for part in key.parts
         ]
+
+        # A hash partition is found by its remainder, for each modulus in use.
         self._by_remainder: dict[int, dict[int, int]] = {}
         for each in table.partitions if self._hash else ():
             self._by_remainder.setdefault(each.modulus, {})[each.remainder] = each.table
+
+        # List and range partitions are intervals of encoded keys, sorted for a binary search.
         self._intervals = sorted([(*span, each.table) for each in table.partitions for span in self.intervals(each)])
         self._lows = [low for low, _, _ in self._intervals]
 
@@ -141,15 +145,17 @@ def _allowed(
     points: dict[bytes, Any] | None = None
     low, high = _LOWEST, successor(_NULL)
     for operator, value, _ in restrictions:
+        # IS NULL allows only the point NULL. Any other restriction excludes NULL, which is encoded above all values.
         if operator == "null" and value:
             points = {_NULL: None} if points is None or _NULL in points else {}
             continue
         high = min(high, _HIGHEST)
-        if value is None:
+        if value is None:  # A comparison with NULL is never true.
             points = {}
         elif operator == "in":
             given = {encode(item): item for item in value}
             points = given if points is None else {key: item for key, item in given.items() if key in points}
+        # The range includes `low` and excludes `high`, so `>` and `<=` need the successor of their value.
         elif operator in (">", ">="):
             low = max(low, encode(value) if operator == ">=" else successor(encode(value)))
         elif operator in ("<", "<="):

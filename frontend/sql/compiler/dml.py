@@ -699,6 +699,7 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
 
     def each(inner: Scope) -> None:
         actions = _MergeActions(pipe, node, inner, triggers)
+        # The source is already joined to the target. A row without a target key is NOT MATCHED.
         function.line(f"{actions.key} = {inner[node.key_id].code}; {actions.old} = {inner[node.row_id].code}")
         with function.block(f"if {actions.key} is None:"):
             actions.write([action for action in node.actions if not action.matched])
@@ -707,6 +708,9 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
 
     function.line("processed = 0")
     used |= {node.key_id, node.row_id}
+
+    # With remote storage, the key checks of the rows to insert are fetched in batches. That takes a guess of each new
+    # row, from the values that are safe to compute twice. A matched row inserts nothing.
     writer = row_writer(node.target)
     insert = next((action for action in node.actions if action.kind == "insert"), None)
     if pipe.may_compute_ahead(node.source, node.actions) and writer.checked_keys() and insert is not None:
@@ -722,6 +726,8 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
         )
     else:
         pipe.produce(node.source, scope, used, each)
+
+    # As in PostgreSQL, AFTER STATEMENT triggers fire in the reverse order of the BEFORE STATEMENT triggers.
     for code in reversed(triggers.values()):
         code.end()
     _report_count(function)

@@ -479,8 +479,10 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
 
 
 def _run_deferred(transaction: Transaction, context: Context, pending: list[Any]) -> Yields:
+    """Run deferred constraint checks and constraint triggers in the order in which they were queued."""
     parents = LockedParentCache()
     for count, check in enumerate(pending):
+        # Before each chunk, let other sessions run, and fetch the chunk's keys together if storage is remote.
         if not count % CHUNK:
             yield EMPTY
             if transaction.store.is_remote:
@@ -489,14 +491,15 @@ def _run_deferred(transaction: Transaction, context: Context, pending: list[Any]
                 prefetch_checks(
                     transaction, context, [each for each in ahead if _constraint_exists(catalog, each)], catalog
                 )
+
         if isinstance(check, Event):
             check.fire_deferred(transaction, context)
-            parents = LockedParentCache()
+            parents = LockedParentCache()  # The trigger may have changed or deleted a parent row.
         elif not _constraint_exists(context.catalog, check):
-            continue
+            continue  # It was dropped after the check was queued.
         elif not isinstance(check, PendingCheck):
             yield from check.check(transaction, context)
-        elif check.constraint.kind != "f":
+        elif check.constraint.kind != "f":  # A deferrable unique or exclusion constraint.
             _check_index(transaction, context, check)
         elif check.parent_side:
             yield from _check_parent_side(transaction, context, check)
@@ -960,6 +963,8 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
 
 
 def _find_child_path(catalog: Catalog, child: Table, constraint: Constraint) -> _ChildPath | None:
+    """Return an index in which the child rows of a parent key can be looked up, or None if a scan is needed."""
+    # A lookup converts the parent's key to the child's types, which must give at most one value.
     parent_types = key_types.types_of(catalog.table(constraint.foreign_table), constraint.foreign_columns)
     if not all(map(key_types.is_invertible, parent_types, key_types.types_of(child, constraint.columns))):
         return None
@@ -970,9 +975,13 @@ def _find_child_path(catalog: Catalog, child: Table, constraint: Constraint) -> 
     def compares_like_parent(number: int, locale: Locale | None) -> bool:
         return key_types.has_same_equality(locale, parent.columns[referenced[number] - 1].locale)
 
+    # The foreign key's columns must lead the key, in any order, with the parent's notion of equality. The primary key
+    # is tried first, because it holds the rows.
     numbers = list(child.row_key[: len(wanted)])
     if set(numbers) == wanted and all(compares_like_parent(each, child.columns[each - 1].locale) for each in numbers):
         return _ChildPath(parent, child, constraint, None, numbers, key_types.row_key_columns(child, len(wanted)))
+
+    # A secondary index must also have an entry for every row.
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
         is_complete = index.valid and index.predicate is None and not index.has_own_equality
@@ -1101,9 +1110,8 @@ class _ActionTriggers:
         self._describe = describe
         self._state, self._queue, self._child = state, queue, child
         self.changed = frozenset(columns or ())
-        self._triggers = (
-            child.triggers(None if columns is None else self.changed) if child.target.has_triggers else None
-        )
+        changed = None if columns is None else self.changed
+        self._triggers = child.triggers(changed) if child.target.has_triggers else None
         self._firing: Firing | None = None
 
     def __enter__(self) -> _ActionTriggers:

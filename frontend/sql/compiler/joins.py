@@ -29,17 +29,26 @@ BLOCKS_MAX = 8  # Nested loops allowed before a join input becomes a separate fu
 
 
 def nested_loop_depth(node: logical.Plan) -> int:
-    """Estimate how many nested loops the node's generated code puts around the code that handles its rows."""
+    """Estimate how many nested loops the node's generated code puts around the code that handles its rows.
+
+    Python compiles at most 20 nested blocks, so a deeper join must be split into several functions.
+    """
+    # A range has a loop over chunks and one over their rows, and a lookup by unique key has neither. A list of values
+    # adds one.
     if isinstance(node, logical.Scan):
         path = node.path
         if not isinstance(path, AccessPath):
             return 2
         return (0 if path.unique and path.ordered else 2) + (0 if path.ordered else 1)
+
+    # A join runs its right side inside the loops of its left side. A side deeper than `BLOCKS_MAX` is split off.
     if isinstance(node, HashJoin | NestedLoop) and node.kind not in ("right", "full"):
         left = min(nested_loop_depth(node.left), BLOCKS_MAX)
         if isinstance(node, HashJoin):
             return left + 1
         return left + 1 + (min(nested_loop_depth(node.right), BLOCKS_MAX) if node.lateral else 1)
+
+    # These nodes add their own blocks, if any, to those of their input. Any other node counts like a plain scan.
     if isinstance(node, logical.Filter | logical.Project | logical.Distinct | logical.LockRows):
         return nested_loop_depth(node.input)
     if isinstance(node, logical.Limit):
@@ -363,15 +372,18 @@ def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: 
 
 def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit a nested loop join, with the right side's code inside the left side's loop."""
-    if node.kind in ("right", "full"):
+    if node.kind in ("right", "full"):  # These must also report the right rows that never matched.
         _as_rows(pipe, node, scope, needed, consume, _nested_loop_rows)
         return
+
+    # A limit above the join says nothing about how many right rows are needed, so it is hidden from that side.
     goal, pipe.row_goal = pipe.row_goal, None
     condition = node.condition
     used = needed | (references(condition) if condition is not None else frozenset())
     right_needed = used & produced_columns(node.right)
     left_needed = used | (references(node.right) if node.lateral else frozenset())
     function, module = pipe.function, pipe.module
+    # A right side that does not depend on the left row is computed once.
     memory: tuple[str, Places] | None = None
     if not node.lateral:
         memory = pipe.materialize(node.right, scope, right_needed)
@@ -380,10 +392,12 @@ def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: 
         if node.kind == "inner":
             _inner_loop(pipe, node, row, right_needed, memory, consume)
         elif node.kind == "left" and memory is None and walk.has_effects(node.right):
+            # `_left_loop` collects all matches first, which would run effects for rows that nothing reads.
             _as_rows(pipe, node, row, right_needed, consume, _left_loop_rows)
         elif node.kind == "left":
             _left_loop(pipe, node, row, right_needed, memory, consume)
         else:
+            # Semi and anti joins need only the first match. An exception leaves the loops of the right side.
             found, stop = module.fresh("found"), module.bind(operators.Stop, "Stop")
             function.line(f"{found} = False")
             with function.block("try:"):
@@ -399,6 +413,7 @@ def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: 
                 consume(row)
 
     pipe.row_goal = goal
+    # With remote storage, the lookups for a batch of left rows are fetched together.
     prefetches = pipe.may_compute_ahead() and node.lateral and function.kind != "plain"
     if prefetches and (lookup := _lookup(pipe, node)) is not None:
         pipe.produce_prefetching(node.left, scope, left_needed, lookup, lambda row, _: each(row))

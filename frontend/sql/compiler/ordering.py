@@ -243,6 +243,8 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
     if pipe.function.kind == "plain" and node.count is None and node.offset is None:
         pipe.produce(node.input, scope, needed, consume)
         return
+
+    # Both values are computed once, before the input. At run time, a count of None means no limit.
     count, skip = module.fresh("n"), module.fresh("o")
     checked = module.bind(operators.row_count, "row_count")
     function.line(
@@ -258,6 +260,7 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
     stop = module.bind(type("Stop", (Exception,), {}), "Stop")
 
     def counted(inner: Scope) -> None:
+        # The count is tested after each row, so that the input does not compute a row beyond the limit.
         if node.offset is not None:
             with function.block(f"if {skip} > 0:"):
                 function.line(f"{skip} -= 1")
@@ -268,6 +271,9 @@ def produce_limit(pipe: Pipeline, node: logical.Limit, scope: Scope, needed: Nee
                 function.line(f"if {count} == 0: raise {stop}")
 
     nullable = node.count is None or not (isinstance(node.count, logical.Constant) and node.count.value is not None)
+
+    # LIMIT 0 does not run its input. Otherwise the input learns how many rows are needed (`goal`), including the
+    # skipped ones. A sort then keeps only that many.
     with function.block(f"if {count} != 0:"):
         with function.block("try:"):
             if node.count is not None:

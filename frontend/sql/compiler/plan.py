@@ -548,6 +548,11 @@ class PlanCompiler:
         return all(hashable(kind) and hash_key(kind) is None for kind in kinds)
 
     def _quantified(self, expressions: Expressions, expression: logical.QuantifiedSubquery, scope: Scope) -> Binding:
+        """Compile `operands op ANY | ALL (subquery)`.
+
+        The subquery's rows are gathered once per set of outer values, in one of three forms: a hash set of values for
+        `x = ANY` (`plain`), a hash set of rows for `(x, y) = ANY` (`hashed_rows`), or a list for any other comparison.
+        """
         plan = expression.plan
         ids = [column.id for column in plan.columns]
         host = Pipeline(self, expressions.function)
@@ -580,6 +585,9 @@ class PlanCompiler:
         name, arguments = host.sub_function("sub", "value", plan, scope, gather)
         found = self._memoized(expressions, plan, name, arguments, self._hashable_outer(plan, scope))
         module = self.module
+
+        # SQL's three-valued IN: false for an empty subquery, even with a NULL operand. Otherwise NULL for a NULL
+        # operand, true for a match, and for no match NULL or false, depending on whether the subquery had a NULL.
         if plain:
             kept, operand = expressions._kept(operands[0])
             members = module.fresh("t")
@@ -593,10 +601,13 @@ class PlanCompiler:
                 f"else True if {lookup} in {members}[0] else None if {members}[1] else False)",
                 True,
             )
+
         left = f"({', '.join([operand.code for operand in operands])},)"
         if hashed_rows:
             operand_keys = module.bind(tuple([hash_key(item.type) for item in expression.operands]), "hash_keys")
             return Binding(f"{module.bind(values.row_is_member, 'is_member')}({operand_keys}, {left}, {found})", True)
+
+        # The general case calls the comparison for each row, with the operands and the row's values as arguments.
         width = len(ids)
         names = [module.fresh("a") for _ in range(2 * width)]
         comparison = expressions._compare(expression.comparison, scope, *[Binding(item, True) for item in names])

@@ -248,13 +248,14 @@ class _Translation:
             plan.unsettled.append(part)
 
     def _condition(self, part: logical.Expression) -> Condition | None:
+        """Translate a part of the filter for the storage nodes, or return None if they cannot evaluate it."""
         match part:
-            case logical.BooleanOperation():
+            case logical.BooleanOperation():  # All or nothing, since an OR without one arm would lose rows.
                 parts = [each for each in map(self._condition, part.arguments) if each is not None]
                 return Condition(part.operator, parts=tuple(parts)) if len(parts) == len(part.arguments) else None
             case logical.NullTest(row=False):
                 return self._test(part.operand, "not null" if part.negated else "null")
-            case logical.ColumnRef():
+            case logical.ColumnRef():  # A Boolean column alone means `column = true`.
                 return self._test(part, "in", "plain", _Operand((), lambda: [True]))
             case logical.Not(operand=logical.ColumnRef()):
                 return self._test(part.operand, "in", "plain", _Operand((), lambda: [False]))
@@ -265,13 +266,14 @@ class _Translation:
                 if (order := _order_of_list(part.comparison, operator)) is not None:
                     return self._test(part.operand, operator, order, _Operand((part.array,), _elements))
             case logical.Call(signature="textlike(text,text)") if part.collator is None or part.collator.is_exact:
+                # LIKE is sent as a search for its longest literal part, which more rows may pass.
                 self._is_exact = False
                 return self._test(
                     part.arguments[0], "contains", "plain", _Operand(part.arguments[1:], _longest_literal)
                 )
             case logical.Call(arguments=(left, right)) if (comparison := _comparison(part)) is not None:
                 operator, order = comparison
-                if not _attribute_of(self._plan.scan, left):
+                if not _attribute_of(self._plan.scan, left):  # The column must be on the left.
                     left, right, operator = right, left, _MIRRORED.get(operator, operator)
                 return self._test(left, operator, order, _Operand((right,)))
         return None
@@ -299,7 +301,11 @@ class _Translation:
 def _comparison(call: logical.Call) -> tuple[Operator, Order] | None:
     """Return how a storage node makes the same comparison as the generated code, or None if it cannot."""
     if (keyed := _KEYED_COMPARISON.match(call.signature)) is not None:
-        order: Order = "float" if keyed[1].startswith("float") else "numeric" if keyed[1] == "numeric_" else "padded"
+        order: Order
+        if keyed[1].startswith("float"):
+            order = "float"
+        else:
+            order = "numeric" if keyed[1] == "numeric_" else "padded"
         return (_OPERATORS[keyed[2]], order) if call.collator is None or call.collator.order is None else None
     implementation = registry.SCALARS.get(call.signature)
     operator = _PLAIN_COMPARISONS.get(implementation.inline or "") if implementation else None

@@ -344,12 +344,15 @@ def produce_function_scan(
     """Emit FROM f(…): zip the functions' rows, pad shorter results with NULLs, and add WITH ORDINALITY."""
     function, module = pipe.function, pipe.module
     calls = [_checked_rows(pipe, call, _rows_in_from(pipe, call, scope)) for call in node.calls]
+    # A call with several result columns yields records, which are spread over those columns.
     widths = [
         len(call.columns) if isinstance(call, logical.SetReturningCall) and call.columns else 1 for call in node.calls
     ]
     spreads = [isinstance(call, logical.SetReturningCall) and bool(call.columns) for call in node.calls]
     row = module.fresh("r")
     names = row_bindings(row, [column.id for column in node.columns])
+
+    # A single call needs no zipping. If it is scalar, the loop variable is the value itself instead of a row.
     if len(calls) == 1 and not node.ordinality:
         source = calls[0]
         if spreads[0]:
@@ -361,6 +364,7 @@ def produce_function_scan(
             names[node.columns[0].id] = Binding(row, not never_null)
     else:
         zipped = module.bind(operators.zip_function_rows, "zip_function_rows")
+        # Width 0 marks a scalar call.
         spread = "(" + "".join([f"{width if spreads[at] else 0}, " for at, width in enumerate(widths)]) + ")"
         source = f"{zipped}(({', '.join(calls)},), {spread}, {node.ordinality})"
     with function.loop(row, source):

@@ -137,11 +137,16 @@ class RowWriter:
         self.target = target
         self.table = target.table
         self.decode = table_decoder(target.table.columns)
+
+        # The indexes are grouped by how their entries are written. The primary one has none, since it holds the rows.
         self.primary = next((bound.index for bound in target.indexes if bound.index.holds_rows), None)
         others = [bound for bound in target.indexes if not bound.index.holds_rows]
         self.secondary = [bound for bound in others if bound.index.is_ordered]
         self.inverted = [bound for bound in others if bound.index.is_inverted]
         self.without_entries = [bound for bound in others if bound.index.structure == "none"]
+
+        # A foreign key can reference the primary key, or a unique index that is immediate, complete and on plain
+        # columns.
         self.referable = frozenset(self.table.row_key).union(
             *[
                 [part.number for part in bound.index.key]
@@ -149,6 +154,7 @@ class RowWriter:
                 if bound.index.exclusive and bound.predicate is None and all(part.number for part in bound.index.key)
             ]
         )
+
         self.exclusions = {
             bound.index.oid: Exclusion(target, bound, index_columns(bound)) for bound in others if bound.index.operators
         }

@@ -242,6 +242,7 @@ class _Reader:
             self.function.line(f"{self.row} = {self.decode}({value})")
 
     def _binding(self, attribute: int) -> Binding:
+        """Return the source of one attribute of the current row. Numbers below 1 are system columns."""
         if attribute in self._places:
             nullable, place = attribute not in self.not_null, self._places[attribute]
             if attribute in self._made:
@@ -249,9 +250,11 @@ class _Reader:
             return Binding(f"{self.row}[{place}]", nullable, self.row, place)
         if attribute > 0:
             return Binding(f"{self.row}[{attribute - 1}]", attribute not in self.not_null, self.row, attribute - 1)
+
         if attribute == logical.WHOLE_ROW:
             if self.node.layout is None:
                 return Binding(self.row, False)
+            # A partition or child presents its row in the parent's layout. A child appends its OID and its own row.
             values = ["None" if place < 0 else f"{self.row}[{place}]" for place in self.node.layout]
             if self.table.inherits:
                 values += [str(self.table.oid), self.row]
@@ -268,7 +271,7 @@ class _Reader:
             return Binding(str(self.table.oid), False)
         if attribute != logical.XMAX:
             raise unsupported("reading the system column cmin or cmax of a table")
-        return Binding("0", False)
+        return Binding("0", False)  # Row locks are not stored in rows, so xmax is always 0.
 
 
 def row_emitter(pipe: Pipeline, node: logical.Scan, needed: Needed, consume: Consume) -> Callable[[str, Scope], None]:

@@ -150,6 +150,10 @@ class ExpressionDeparser:
         return f"({text})" if not self.pretty and isinstance(node, _OPERATIONS) else text
 
     def _bare(self, node: Expression) -> str:
+        """Format an expression without enclosing parentheses.
+
+        Node types that need a method of their own are in `_WRITERS`. The cases here are those with a fixed form.
+        """
         if (writer := _WRITERS.get(type(node))) is not None:
             return writer(self, node)
         match node:
@@ -376,8 +380,11 @@ class ExpressionDeparser:
         function = node.names[-1]
         arguments = node.arguments
         text = [self.expression(argument) for argument in arguments]
+
+        # `closed` has the parentheses that an operand needs next to a keyword operator, such as AT TIME ZONE.
         closed = [self._operand(argument) for argument in arguments]
         if node.syntax == "extract":
+            # The field is a string in the tree. It is printed as a bare word if it parses back as one.
             field = arguments[0]
             name = quote_string(field.value) if isinstance(field, ast.Constant) else text[0]
             if isinstance(field, ast.Constant) and PLAIN_IDENTIFIER.match(field.value) and field.value not in KEYWORDS:
@@ -390,7 +397,7 @@ class ExpressionDeparser:
         if node.syntax == "overlay":
             length = f" FOR {text[3]}" if len(text) > 3 else ""
             return f"OVERLAY({text[0]} PLACING {text[1]} FROM {text[2]}{length})"
-        if node.syntax == "position":
+        if node.syntax == "position":  # position(string, substring) has the reverse order of the syntax.
             return f"POSITION(({text[1]}) IN ({text[0]}))"
         if node.syntax == "trim":
             side = {"btrim": "BOTH", "ltrim": "LEADING", "rtrim": "TRAILING"}[function]
@@ -398,12 +405,13 @@ class ExpressionDeparser:
                 return f"TRIM({side} {text[1]} FROM {text[0]})"
             return f"TRIM({side} FROM {', '.join(text)})"
         if node.syntax == "normalize":
+            # The normal form is a string in the tree, and a keyword in the syntax.
             form = arguments[1] if len(arguments) > 1 else None
             return f"NORMALIZE({text[0]}{f', {form.value}' if isinstance(form, ast.Constant) else ''})"
         if node.syntax == "is normalized":
             form = arguments[1] if len(arguments) > 1 else None
             return f"({closed[0]} IS {f'{form.value} ' if isinstance(form, ast.Constant) else ''}NORMALIZED)"
-        if node.syntax == "at time zone":
+        if node.syntax == "at time zone":  # timezone(zone, value)
             return f"({closed[1]} AT TIME ZONE {closed[0]})"
         if node.syntax == "overlaps":
             return f"(({text[0]}, {text[1]}) OVERLAPS ({text[2]}, {text[3]}))"

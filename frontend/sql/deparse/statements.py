@@ -129,16 +129,21 @@ class Deparser(ExpressionDeparser):
         return text
 
     def _select(self, query: Select) -> str:
+        """Format a plain SELECT or VALUES, without WITH, ORDER BY and LIMIT.
+
+        Each clause that is present adds its text. From FROM on, each starts a line, indented as in pg_get_viewdef.
+        """
         if query.values is not None:
             return "VALUES " + ", ".join(f"({','.join(map(self.expression, row))})" for row in query.values)
         text = "SELECT"
-        if query.distinct is not None:
+        if query.distinct is not None:  # An empty list is DISTINCT without ON.
             text += " DISTINCT" + (f" ON ({self._list(query.distinct)})" if query.distinct else "")
         if query.targets:
             text += self._select_list(query.targets)
         if query.into is not None:
             word = {"permanent": "", "temporary": "TEMPORARY TABLE ", "unlogged": "UNLOGGED TABLE "}
             text += f" INTO {word[query.into.persistence]}{relation(query.into.relation)}"
+
         if query.from_:
             text += self._line("FROM " + self._from_list(query.from_), 3)
         if query.where is not None:

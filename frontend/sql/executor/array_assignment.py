@@ -45,6 +45,8 @@ def assign_slice(array: Any, subscripts: Subscripts, source: Any) -> Any:
         _require_numbers(bounds)
     if source is None:
         return array or []
+
+    # An empty array takes its shape and lower bounds from the subscripts.
     if not array:
         if any(OMITTED in bounds for bounds in subscripts):
             raise SqlError(
@@ -55,6 +57,8 @@ def assign_slice(array: Any, subscripts: Subscripts, source: Any) -> Any:
         shape = [high - low + 1 for low, high in subscripts]
         items = _taken(source, shape)
         return items and with_bounds(shape_items(items, shape), [low for low, _ in subscripts])
+
+    # Omitted bounds, and missing trailing subscripts, stand for the array's own bounds.
     starts, spans = lower_bounds(array), []
     if len(starts) < len(subscripts):
         raise SqlError("2202E", "wrong number of array subscripts")
@@ -63,13 +67,15 @@ def assign_slice(array: Any, subscripts: Subscripts, source: Any) -> Any:
         span = range(start if low is OMITTED else low, start + length if high is OMITTED else high + 1)
         if not span:
             raise SqlError("2202E", "upper bound cannot be less than lower bound")
-        if len(starts) == 1:
+        if len(starts) == 1:  # Only a one-dimensional array can grow. Any gap is filled with NULLs.
             result, start = _extended(array, start, span[0], span[-1])
             result[span.start - start : span.stop - start] = _taken(source, [len(span)])
             return result
         if span.start < start or span.stop > start + length:
             raise SqlError("2202E", "array subscript out of range")
         spans.append(range(span.start - start, span.stop - start))
+
+    # `spans` now has zero-based places for each dimension. The source fills them in storage order.
     values = iter(_taken(source, [*map(len, spans)]))
 
     def replace(part: list[Any], depth: int) -> list[Any]:

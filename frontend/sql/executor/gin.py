@@ -120,7 +120,9 @@ def _scalar(value: Any, of_member: bool) -> bytes:
         return b"n" + _number(parse_numeric(value))
     if isinstance(value, str):
         return (b"v" if of_member else b"k") + _text(value)
-    return b"0" if value is None else b"t" if value else b"f"
+    if value is None:
+        return b"0"
+    return b"t" if value else b"f"
 
 
 def _document_items(text: str) -> Items:

@@ -168,8 +168,10 @@ def finish_hypothetical(
     accumulator = create()
     previous: Any = gathered
     for count, (key, _) in enumerate(rows):
-        below = key > wanted if reverse else key < wanted
-        accumulator.add(-1 if below else 0 if key == wanted else 1, key != previous)
+        if key > wanted if reverse else key < wanted:
+            accumulator.add(-1, key != previous)
+        else:
+            accumulator.add(0 if key == wanted else 1, key != previous)
         previous = key
         if not count % MERGE_CHUNK:
             yield EMPTY

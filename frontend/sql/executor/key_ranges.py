@@ -139,8 +139,12 @@ def range_maker(
         low_rest: Sequence[Any] = (),
         high_rest: Sequence[Any] = (),
     ) -> Range | None:
+        # A comparison with NULL is true for no row.
         if (low is not None and low_value is None) or (high is not None and high_value is None):
             return None
+
+        # A bound may be of a wider integer type than the column, and cannot be encoded then. A bound beyond the
+        # column's limits either excludes every value or none.
         with_low, with_high = low, None if high_value is UNBOUNDED else high
         if limits is not None:
             if with_low is not None:
@@ -153,6 +157,10 @@ def range_maker(
                     return None
                 if high_value > limits[1]:
                     with_high = None
+
+        # Start from all non-NULL values, and narrow each end. `successor(key)` follows all entries that begin with
+        # `key`, so it excludes a bound at the start and includes it at the stop. In a descending column, high values
+        # come first.
         base = make_base(*values)
         start, stop = values_range(base, column)
         if column.descending:
@@ -169,7 +177,7 @@ def range_maker(
             if with_high is not None:
                 key = base + encode(high_value) + (_leading_key(following, high_rest) if high_rest else b"")
                 stop = successor(key) if with_high else key
-        return (start, stop) if start < stop or not stop else None
+        return (start, stop) if start < stop or not stop else None  # An empty `stop` is the end of the key space.
 
     return bounded_range
 

@@ -147,7 +147,8 @@ def _converter(source: int, target: int) -> Convert:
     def convert(value: Any, context: Context) -> Any:
         found = go(value, context)
         again = come(found, context)
-        return found if (again == value if key is None else key(again) == key(value)) else None
+        is_same = again == value if key is None else key(again) == key(value)
+        return found if is_same else None
 
     return convert
 

@@ -168,7 +168,10 @@ _END = max(_GRIDS) + 1 << _POSITION_BITS
 
 def _grids_of(type_oid: int) -> list[_Grid]:
     """Return the grids that can have values of a type, in key order."""
-    numbers = _GRIDS if type_oid == CUBE_OID else (0, 4) if type_oid == oids.POINT else (0, 4, 5)
+    if type_oid == CUBE_OID:
+        return list(_GRIDS.values())
+    # Other types have two dimensions: grid 4 has the values without extent, 5 the others, and 0 the irregular ones.
+    numbers = (0, 4) if type_oid == oids.POINT else (0, 4, 5)
     return [_GRIDS[number] for number in numbers]
 
 
@@ -211,6 +214,8 @@ class Window(NamedTuple):
         scan = None
         while position < _END:
             scan = scan or reader.scan(base + _key_at(position), base + _key_at(_END))
+
+            # Each mask selects the bits of one coordinate, so the coordinates are compared without decoding them.
             found, is_inside = [], True
             for key, suffix in scan.fetch(size):
                 grid = _GRIDS[key[skip]]
@@ -220,6 +225,9 @@ class Window(NamedTuple):
             yield found
             if scan.done:
                 return
+
+            # Read larger chunks while most entries are hits. If the chunk ended outside the window, seek to where the
+            # curve enters it again, in this grid or else in the next.
             size = min(2 * size, CHUNK_ENTRIES) if 2 * len(found) > size else FIRST_CHUNK_ENTRIES
             if not is_inside:
                 later = (
@@ -384,7 +392,10 @@ class NearestSearch:
             low, high = max(low, first & mask), min(high, last & mask)
             if low > high:
                 return None
-            code |= low if operand < low else high if operand > high else operand
+            if operand < low:
+                code |= low
+            else:
+                code |= high if operand > high else operand
         return code
 
     def _gap(self, bounds: Bounds) -> float:

@@ -165,7 +165,9 @@ class Search:
 
 def _existing(reader: Reader, wanted: list[bytes], *, is_metered: bool) -> Pairs:
     """Read the rows with these keys, and leave out those that the reader does not see."""
-    values: Iterable[Any] = () if not wanted else (reader.get_each if is_metered else reader.peek_each)(wanted, 0)
+    values: Iterable[Any] = ()
+    if wanted:
+        values = (reader.get_each if is_metered else reader.peek_each)(wanted, 0)
     return (pair for pair in zip(wanted, values, strict=True) if pair[1] is not None)
 
 

@@ -49,24 +49,29 @@ def compute(plan: WindowPlan, state: ExecutionState, rows: list[Any], start_offs
     """
     context = state.context
     _check_offsets(plan.frame, start_offset, end_offset)
+
+    # The plan is shared by all executions, so functions that need this one's context get it in a copy.
     if any(call.context for call in plan.calls):
         calls = [
             replace(call, create=partial(call.create, context)) if call.context and call.create is not None else call
             for call in plan.calls
         ]
         plan = replace(plan, calls=tuple(calls))
+
+    # Sort all rows by the window's order first. Grouping keeps that order within each partition.
     is_spilled = type(rows) is not list
     if plan.ordered:
         rows = yield from sort_rows(rows, SortOrder(_ORDER, plan.reverse))
     if is_spilled:
         values_of = partial(_partition, plan, context, start_offset=start_offset, end_offset=end_offset)
-
         return (yield from compute_on_disk(plan, state, rows, values_of))
+
     groups: dict[Any, list[Any]] = defaultdict(list)
     for count, row in enumerate(rows):
         groups[row[0]].append(row)
         if not count % ROWS_PER_YIELD:
             yield EMPTY
+
     result: list[tuple[Any, ...]] = []
     for partition in groups.values():
         values = yield from _partition(plan, context, partition, start_offset, end_offset)
@@ -152,12 +157,22 @@ def _bounds(
         return [0 if kind == "unbounded_preceding" else size] * size
     if plan.frame.mode == "range":
         return edges if kind == "current" else _range_bounds(plan, context, rows, kind, offset, edges, is_start)
-    shift = 0 if kind == "current" else -offset if kind == "preceding" else offset
+
+    # ROWS and GROUPS count from the current row or peer group, and stop at the ends of the partition.
+    if kind == "current":
+        shift = 0
+    else:
+        shift = -offset if kind == "preceding" else offset
     if plan.frame.mode == "rows":
         shift += not is_start
         return [min(max(place + shift, 0), size) for place in range(size)]
     groups = sorted(set(edges))
-    moved = {edge: 0 if at < 0 else size if at >= len(groups) else groups[at] for at, edge in enumerate(groups, shift)}
+    moved = {}
+    for at, edge in enumerate(groups, shift):
+        if at < 0:
+            moved[edge] = 0
+        else:
+            moved[edge] = groups[at] if at < len(groups) else size
     return [moved[edge] for edge in edges]
 
 

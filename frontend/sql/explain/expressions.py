@@ -152,6 +152,7 @@ class ExpressionFormatter:
             return f"${expression.number}"
         if isinstance(expression, logical.Constant):
             return self._constant(expression.type, expression.value)
+
         if isinstance(expression, logical.Call):
             arguments = [self._text(argument) for argument in expression.arguments]
             if expression.operator and len(arguments) == 2:
@@ -159,11 +160,14 @@ class ExpressionFormatter:
             if expression.operator:
                 return f"({expression.operator} {arguments[0]})"
             return f"{function_name(expression.signature)}({', '.join(arguments)})"
+        # As in PostgreSQL, an implicit conversion is hidden, but a relabeling such as `(name)::text` is shown.
         if isinstance(expression, logical.Cast):
             operand = self._text(expression.operand)
             if expression.implicit and expression.path.method != "binary":
                 return operand
             return f"({operand})::{self._type(expression.type)}"
+
+        # Every operator and test has its own parentheses, so precedence never matters.
         if isinstance(expression, logical.BooleanOperation):
             return f"({f' {expression.operator.upper()} '.join([self._text(item) for item in expression.arguments])})"
         if isinstance(expression, logical.Not):
@@ -180,6 +184,8 @@ class ExpressionFormatter:
             operator = expression.comparison.operator if isinstance(expression.comparison, logical.Call) else "="
             how = "ALL" if expression.all else "ANY"
             return f"({self._text(expression.operand)} {operator} {how} ({self._text(expression.array)}))"
+
+        # A subquery's plan is printed separately. An uncorrelated one is an InitPlan, which shows as a parameter.
         if isinstance(expression, walk.SUBQUERIES):
             number = self.subplan(expression)
             if isinstance(expression, logical.QuantifiedSubquery):
@@ -211,6 +217,7 @@ class ExpressionFormatter:
                 return f"(NOT {distinct})" if expression.negated else distinct
             case logical.CaseExpression():
                 return self._case(expression)
+            # Fields are shown by number, like those of an anonymous record.
             case logical.FieldSelect(operand=operand, index=index):
                 return f"({text(operand)}).f{index + 1}"
             case logical.Subscript() | logical.SubscriptAssign():
@@ -219,6 +226,8 @@ class ExpressionFormatter:
                 return f"{'JSON_OBJECT' if kind == 'object' else 'JSON_ARRAY'}({listed(arguments)})"
             case logical.SetReturningCall(signature=signature, arguments=arguments):
                 return self._call(signature, arguments)
+
+        # Any other node, such as COALESCE, is shown as a call that is named after its class.
         return f"{type(expression).__name__.upper()}({listed(list(walk.expressions_of(expression)))})"
 
     def _case(self, case: logical.CaseExpression) -> str:

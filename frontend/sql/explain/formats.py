@@ -79,11 +79,14 @@ def structured_node(node: Node, options: Options) -> Node:
     """Return a plan node as JSON, YAML and XML show it, without the statistics that were not requested."""
     left_out = (frozenset() if options.costs else _COSTS) | (frozenset() if options.timing else _TIMES)
     all_of_it = {**node, "Parallel Aware": False, "Async Capable": False}
+
+    # The keys are in PostgreSQL's order: the common ones, the node's own, the buffer counts, and the children.
     result = {key: all_of_it[key] for key in _FIRST if key in all_of_it and key not in left_out}
     for key, value in node.items():
         if key not in result and key not in left_out and key not in ("Plans", *_BLOCKS):
             result[key] = value
     if options.buffers:
+        # Only temporary files are counted, and each of their blocks is taken to be read once.
         written = node.get("Temp Written Blocks", 0)
         result.update({key: written if key.startswith("Temp") else 0 for key in _BLOCKS})
     if "Plans" in node:
@@ -122,10 +125,14 @@ def render_node(node: Node, options: Options, indent: int = 0) -> list[str]:
     if "Subplan Name" in node:
         lines.append("  " * indent + str(node["Subplan Name"]))
         indent += 1
+
+    # Every node but the root has an arrow, and its details align two columns right of its title.
     lead = "  " * indent + "->  " if indent else ""
     indent += 3 if indent else 1
     inner = "  " * indent
     lines.append(lead + _title(node) + _figures(node, options))
+
+    # Most details print as "key: value". Those after the loop combine several values, or have a unit.
     for key in _SHOWN:
         value = node.get(key)
         if value is not None and value != 0:
@@ -143,6 +150,7 @@ def render_node(node: Node, options: Options, indent: int = 0) -> list[str]:
         lines.append(f"{inner}Buffers: temp read={blocks} written={blocks}")
     if node.get("WAL Records"):
         lines.append(f"{inner}WAL: records={node['WAL Records']} bytes={node['WAL Bytes']}")
+
     for child in node.get("Plans", ()):
         lines.extend(render_node(child, options, indent))
     return lines
@@ -152,6 +160,8 @@ _AGGREGATES = {"Plain": "Aggregate", "Sorted": "GroupAggregate", "Hashed": "Hash
 
 
 def _title(node: Node) -> str:
+    """Return a node's heading in the text format, such as "Index Scan Backward using i on t"."""
+    # The structured formats have a general node type and separate properties. The text format merges them in a name.
     kind = str(node["Node Type"])
     if kind == "Aggregate":
         kind = _AGGREGATES[node["Strategy"]]
@@ -163,14 +173,17 @@ def _title(node: Node) -> str:
         return f"{node['Operation']} on {node['Relation Name']}"
     elif "Join Type" in node:
         joined = node["Join Type"]
-        if joined != "Inner":
+        if joined != "Inner":  # "Hash Join" becomes "Hash Left Join", and "Nested Loop" "Nested Loop Left Join".
             kind = f"{kind.removesuffix(' Join')} {joined} Join"
+
     if node.get("Scan Direction") == "Backward":
         kind += " Backward"
     if kind == "Bitmap Index Scan":
         kind += f" on {node['Index Name']}"
     elif "Index Name" in node:
         kind += f" using {node['Index Name']}"
+
+    # The alias is shown only if it differs from the name, or if there is no name, as for VALUES.
     named = node.get("Relation Name") or node.get("CTE Name") or node.get("Function Name")
     alias = node.get("Alias")
     if named is not None:

@@ -89,6 +89,7 @@ class PlanDescriber:
 
     def _node(self, plan: logical.Plan) -> Node:
         """Describe a plan node and its children, skipping nodes that only pass rows through."""
+        # PostgreSQL has no nodes for projections and filters, which are properties of the node below them.
         if isinstance(plan, logical.Project) and not isinstance(plan.input, logical.OneRow):
             inner = self._node(plan.input)
             if self._is_verbose:
@@ -99,11 +100,14 @@ class PlanDescriber:
             return self._node(expanded(plan.input, conjuncts(plan.condition)))
         if isinstance(plan, logical.Filter):
             return self._filter(plan)
+        # Nor has it a counterpart for these wrappers, or for a sort whose input is already in order.
         is_sorted = isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys)
         if is_sorted or isinstance(plan, VectorSearch | logical.Concealed):
             return self._node(next(walk.inputs_of(plan)))
         if isinstance(plan, logical.With):
             return self._with(plan)
+
+        # Any other node is shown. Its children are put back last, after the estimates and measurements.
         found = self._describe(plan)
         children = found.pop("Plans", [])
         cost = self._planner.cost(plan)
@@ -199,6 +203,8 @@ class PlanDescriber:
     # ── node types ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _describe(self, plan: logical.Plan) -> Node:
+        """Return a node's type, its own properties and its children, under PostgreSQL's names where it has such a node."""
+        # Subclasses come before their bases: a join that is neither a hash join nor a nested loop is run by DuckDB.
         if isinstance(plan, logical.Scan):
             return self._scan(plan) | self._pushdown(plan)
         if isinstance(plan, OneTimeFilter):
@@ -219,6 +225,7 @@ class PlanDescriber:
             return self._set_operation(plan)
         if isinstance(plan, logical.Append):
             return {"Node Type": "Append", "Plans": [_as(self._node(arm), "Member") for arm in plan.arms]}
+        # PostgreSQL shows a hashed DISTINCT as an aggregate.
         if isinstance(plan, logical.Distinct) and plan.on is None:
             keys = [self._texts.output_column(column) for column in plan.columns]
             return {**_HASHED, "Group Key": keys, "Plans": self._children(plan.input)}
@@ -239,6 +246,7 @@ class PlanDescriber:
             self._add_join_filter(found, plan, plan.condition)
             return {**found, "Plans": [*self._children(plan.left), _as(self._node(plan.right), "Inner")]}
         if isinstance(plan, logical.PartitionedScan):
+            # A partitioned table without partitions has no rows to scan.
             return self._describe(expanded(plan, ())) if plan.leaves else {"Node Type": "Result"}
         if isinstance(plan, logical.Values):
             return {"Node Type": "Values Scan", "Alias": "*VALUES*"}
@@ -248,6 +256,8 @@ class PlanDescriber:
             return {"Node Type": "Result"}
         if isinstance(plan, _MODIFICATIONS):
             return self._modification(plan)
+
+        # The remaining nodes have no properties to show, and most have the same name as in PostgreSQL.
         name = {"Window": "WindowAgg", "PresortedWindow": "WindowAgg", "Distinct": "Unique"}.get(
             type(plan).__name__, type(plan).__name__
         )
@@ -328,7 +338,10 @@ class PlanDescriber:
 
     def _aggregate(self, plan: logical.Aggregate) -> Node:
         keys = [self._texts.condition(key) for key in plan.keys]
-        strategy = "Sorted" if isinstance(plan, OrderedAggregate) else "Hashed" if keys else "Plain"
+        if isinstance(plan, OrderedAggregate):
+            strategy = "Sorted"
+        else:
+            strategy = "Hashed" if keys else "Plain"
         found: Node = {"Node Type": "Aggregate", "Strategy": strategy, "Partial Mode": "Simple"}
         if plan.grouping_sets is not None:
             chosen = [", ".join([keys[place] for place in places]) for places in plan.grouping_sets]
@@ -409,21 +422,28 @@ class PlanDescriber:
     # ── scans ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _scan(self, plan: logical.Scan) -> Node:
+        """Describe a table scan as the PostgreSQL node that is closest to its access path."""
         path = plan.path
         found: Node = {"Node Type": "Seq Scan", "Relation Name": plan.table.name}
         schema = None if self._catalog is None else self._catalog.objects.get(plan.table.schema)
         if self._is_verbose and schema is not None:
             found["Schema"] = schema.name
         found["Alias"] = plan.alias or plan.table.name
+
+        # The rows are stored in primary key order, so reading all of them forward is a sequential scan.
         if not isinstance(path, AccessPath) or (path.full and path.index is None and not path.reverse):
             return found
         if isinstance(path, TidPath):
             return found | {"Node Type": "Tid Scan", "TID Cond": self._all_of(plan, path.conditions)}
+
+        # Inverted indexes and unions of paths collect row keys first, like a bitmap scan. A search by distance does
+        # not.
         order = next((item for item in path.search if isinstance(item, DistanceOrder)), None)
         if (path.search or path.arms) and order is None:
             condition = self._all_of(plan, path.conditions)
             plans = [self._bitmap(plan, path)]
             return found | {"Node Type": "Bitmap Heap Scan", "Recheck Cond": condition, "Plans": plans}
+
         found["Node Type"] = "Index Scan"
         found["Scan Direction"] = "Backward" if path.reverse else "Forward"
         found["Index Name"] = path.index.name if path.index is not None else self._primary_name(plan)

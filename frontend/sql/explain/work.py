@@ -158,11 +158,15 @@ class EstimatedWork:
         table = target.table
         if kind == "update":
             assigned = assigned | {number for number, _ in target.generated}
+
+        # The row itself. An update of the primary key moves it: a delete and a put, with a lookup for a duplicate.
         is_moved = not assigned.isdisjoint(table.row_key or ())
         puts, deletes = kind != "delete", kind != "insert"
         writes = float(puts + (kind == "delete" or is_moved))
         size = writes * ACCESS_BYTES_MIN + puts * max(self._mean_bytes(table, None) - ACCESS_BYTES_MIN, 0.0)
         lookups = int(bool(table.row_key) and (kind == "insert" or is_moved))
+
+        # Index entries contain the row's key, so a moved row changes all of them. An update deletes and puts each.
         changed = {target.row_ids[number - 1] for number in assigned}
         for bound in target.indexes:
             is_unchanged = kind == "update" and not is_moved and changed.isdisjoint(walk.references(bound))
@@ -173,6 +177,8 @@ class EstimatedWork:
             writes += entries * (puts + deletes)
             size += entries * (puts + deletes) * max(mean / entries, ACCESS_BYTES_MIN)
             lookups += puts and bound.index.unique
+
+        # Foreign keys are checked from this side for a new row, and from the referencing side for an old one.
         checked = [item.columns for item in target.checked_later] if puts else []
         checked += [item.foreign_columns for _, item in target.referencing] if deletes else []
         lookups += sum([kind != "update" or not assigned.isdisjoint(columns) for columns in checked])

@@ -284,9 +284,10 @@ def _names(item: CatalogObject) -> set[object]:
         return set()
     if isinstance(item, EnumType):
         return {item.name, *item.labels}
-    columns = (
-        item.columns if isinstance(item, Table | View) else item.attributes if isinstance(item, CompositeType) else ()
-    )
+    if isinstance(item, CompositeType):
+        columns = item.attributes
+    else:
+        columns = item.columns if isinstance(item, Table | View) else ()
     return {item.name, *[(each.number, each.name) for each in columns if not each.dropped]}
 
 

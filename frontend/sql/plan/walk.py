@@ -314,8 +314,11 @@ def reference_types(node: object) -> dict[int, int]:
 def free_columns(node: object) -> frozenset[int]:
     """Return the tree's outer references: the column ids that it uses but does not produce."""
     summary = getattr(node, "summary", None) or _summarize(node)
-    if all(map(_is_subclass[logical.Expression], summary.classes)):
+    if all(map(_is_subclass[logical.Expression], summary.classes)):  # Without a subquery, a tree produces no columns.
         return summary.references
+
+    # Plans produce their output columns. A CTE has an id too, and the parts of a modification define ids for the rows
+    # that their expressions read, such as the new row and EXCLUDED.
     made: set[int] = set()
     for item in walk(node):
         if isinstance(item, logical.Expression):

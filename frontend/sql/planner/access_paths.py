@@ -362,6 +362,8 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
     """Return how `condition` restricts the key expression, or None if it does not."""
     if isinstance(condition, logical.Call):
         return _match_call(condition, key, own)
+
+    # `key IN (…)` and `key = ANY (array)` need values that do not depend on the scanned row (`own`).
     if isinstance(condition, logical.InList) and not condition.negated:
         if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
             return None
@@ -376,10 +378,13 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
         if not is_independent(condition.array, own):
             return None
         return _typed(_Match("any", condition.array, condition), key, condition.comparison.arguments[1].type)
+
     if isinstance(condition, logical.RowComparison):
         return _match_row(condition, key, own)
     if isinstance(condition, logical.NullTest) and not condition.row and stripped(condition.operand) == key:
         return _Match("notnull" if condition.negated else "null", None, condition)
+
+    # A Boolean key can be a condition by itself: `key`, `key IS TRUE` and `NOT key` are equalities.
     if condition == key and key.type == oids.BOOL:
         return _Match("=", logical.Constant(type=oids.BOOL, value=True), condition)
     if isinstance(condition, logical.BooleanTest) and condition.operand == key and not condition.negated:
@@ -417,10 +422,14 @@ def _plain_comparison(comparison: logical.Expression) -> bool:
 
 
 def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset[int]) -> _Match | None:
+    """Match a binary operator or function that compares the key with a value from outside the scanned row."""
     if len(condition.arguments) != 2:
         return None
     left, right = condition.arguments
     operator = condition.operator
+
+    # A pattern restricts the key to its fixed prefix. For a constant LIKE pattern, that is known now. Any other is
+    # analyzed at run time, and the condition is checked again on the rows.
     if condition.signature.startswith("starts_with("):
         operator = "^@"
     if (
@@ -432,8 +441,12 @@ def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset
             return _match_like(condition, key, right.value)
         if key.type in _STRINGS and right.type == oids.TEXT and is_independent(right, own) and ENABLED.converted_keys:
             return _Match("pattern", right, condition, exact=False, convert=OF_PATTERNS[operator])
+
+    # A Boolean has only one other value, so `key <> x` is `key = NOT x`.
     if operator == "<>" and key.type == oids.BOOL and left == key and is_independent(right, own):
         return _Match("=", logical.Not(type=oids.BOOL, operand=right), condition)
+
+    # An ordinary comparison may have the key on either side.
     if operator not in COMMUTED:
         return None
     if stripped(left) == key and is_independent(right, own):
@@ -665,6 +678,11 @@ def _match_index(
     table_rows: float,
     shares: SelectivityEstimator,
 ) -> Candidate | None:
+    """Return the best use of one B-tree for the conditions, or None if it does not restrict the scan.
+
+    A path takes equalities for the leading key columns, then at most one list of values, then a prefix or range. `used`
+    collects the conditions that shape the path, and `answered` those that the rows need not be tested for.
+    """
     equals: list[logical.Expression | None] = []
     answered = [condition for condition in conditions if condition in shape.predicate] if shape.predicate else []
     used: list[logical.Expression] = []
@@ -678,6 +696,8 @@ def _match_index(
         matches = [match for condition in conditions if (match := _match(condition, key, own)) is not None]
         if not matches:
             break
+
+        # IS NULL selects one key value too, but that value may repeat in a unique index.
         equal = next((match for match in matches if match.kind == "="), None)
         if equal is None and shape.columns[position].nullable:
             equal = next((match for match in matches if match.kind == "null"), None)
@@ -688,6 +708,8 @@ def _match_index(
             used.append(equal.condition)
             share *= shares.equal(key, equal.value)
             continue
+
+        # This column ends the equalities. After a list, the range may be on the next column.
         many = next((match for match in matches if match.kind in ("in", "any")), None)
         if many is not None and ENABLED.list_scans:
             answered += [many.condition] * many.exact
@@ -703,10 +725,14 @@ def _match_index(
         path, end = _end(path, shape, position, matches, answered, used, shares)
         share *= end
         break
+
+    # A partial index restricts the rows even if no condition matches its key.
     if not (used or shape.predicate):
         return None
     if shape.predicate:
         share *= shares.selectivity(conjunction([part for part in shape.predicate if part not in used]))
+
+    # With a value for every column of a unique key, each lookup finds at most one row.
     count = len(equals) + (path.many is not None or path.many_array is not None)
     complete = shape.unique and count == len(shape.columns) and (only_values or not shape.nulls_distinct)
     rows = listed if complete else table_rows * share

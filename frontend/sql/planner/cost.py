@@ -212,11 +212,15 @@ class Estimates(SelectivityEstimator):
         return self._values(expression).distinct
 
     def _count_distinct(self, expression: logical.Expression, computed: KnownColumn | None) -> float:
+        """Estimate the number of distinct values, from the best source that is available."""
         origin = self._origin(expression.arguments[0] if is_key(expression) else expression)
-        if origin is None:
+        if origin is None:  # It is not a table's column.
             if computed is not None:
                 return computed.distinct
             return 2.0 if expression.type == oids.BOOL else DISTINCT_DEFAULT
+
+        # Statistics come first. Without them, the schema gives a bound: a key is unique, and a foreign key has at most
+        # as many values as the referenced table has rows.
         table, attribute = origin
         rows = self.statistics.rows(table)
         column = self.statistics.column(table, attribute)
@@ -334,10 +338,14 @@ class Estimates(SelectivityEstimator):
         default = BOTH_SHARE if len(ends) == 2 else RANGE_SHARE
         origin = self._origin(key)
         converters = [convert for end in ends if (convert := _as_key(key, end.type)) is not None]
+
+        # Without statistics, or with bounds that are not known when execution starts, only a default is possible. It is
+        # lower for an indexed column of a large table, so that the index is used.
         if self._column(key) is None or len(converters) < len(ends) or not is_known_at_start(ends):
             is_large = origin is None or self.statistics.rows(origin[0]) >= SMALL_ROWS
             return min(default, OPEN_RANGE_SHARE) if is_indexed and is_large else default
 
+        # Otherwise the estimate depends on the values of the bounds, which may be parameters.
         def measure(column: KnownColumn, context: object, *values: Any) -> float:
             if None in values:
                 return 0.0
@@ -398,10 +406,14 @@ class Estimates(SelectivityEstimator):
         return result
 
     def _share(self, part: logical.Expression) -> float:
+        """Estimate the fraction of rows that satisfy one conjunct."""
+        # A conjunct is never an AND. The arms of an OR are assumed not to overlap.
         if isinstance(part, logical.BooleanOperation):
             return min(sum([self.selectivity(item) for item in part.arguments]), 1.0)
         if isinstance(part, logical.Not):
             return max(1.0 - self.selectivity(part.operand), 0.0)
+
+        # Comparisons use the column's statistics. Between two columns, the one with more distinct values decides.
         if isinstance(part, logical.Call) and part.operator in ("=", "<>") and len(part.arguments) == 2:
             first, second = part.arguments
             if references(second) and not references(first):
@@ -412,6 +424,8 @@ class Estimates(SelectivityEstimator):
             return self.with_prefix(part.arguments[0], part.arguments[1], OF_PATTERNS[part.operator], MATCH_SHARE)
         if isinstance(part, logical.Call) and part.operator in _MATCHES:
             return MATCH_SHARE if _MATCHES[part.operator] else 1.0 - MATCH_SHARE
+
+        # Lists and tests are equalities with some values, with NULL or with a Boolean.
         if isinstance(part, logical.InList):
             share = self.among(part.operand, part.items)
             return 1.0 - share if part.negated else share
@@ -430,6 +444,8 @@ class Estimates(SelectivityEstimator):
             return 1.0 - share if part.negated else share
         if isinstance(part, logical.ColumnRef):
             return self.equal(part, logical.Constant(type=oids.BOOL, value=True))
+
+        # Nothing is known about the rest.
         if isinstance(part, walk.SUBQUERIES):
             return 0.5
         return RANGE_SHARE

@@ -632,12 +632,15 @@ def is_single(node: logical.Plan, estimates: Estimates) -> bool:
 
 def is_unique(node: logical.Plan, keys: Sequence[logical.Expression], estimates: Estimates) -> bool:
     """Check whether `keys` is known to be unique among the node's rows, ignoring NULLs."""
+    # Filters, projections and sorts add no rows, so the keys are traced down through them.
     wanted = [stripped(key) for key in keys]
     while isinstance(node, logical.Filter | logical.Project | logical.Sort):
         if isinstance(node, logical.Project):
             replacements = walk.computed_columns(node)
             wanted = [stripped(walk.substitute(key, replacements)) for key in wanted]
         node = node.input
+
+    # Uniqueness comes from a complete unique index, or from GROUP BY, if the keys include all of its columns.
     if isinstance(node, logical.Scan):
         for shape in estimates.shapes(node):
             if shape.unique and not shape.predicate and all(part in wanted for part in shape.expressions):

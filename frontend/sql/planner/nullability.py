@@ -13,9 +13,11 @@ _PASSING = (logical.Filter, logical.Sort, logical.Limit, logical.Distinct, logic
 def never_null(plan: logical.Plan, column: int) -> bool:
     """Check whether the column with this id is provably non-NULL in every row of the plan."""
     if isinstance(plan, logical.Scan):
+        # The column originates here. Attribute numbers below 1 are system columns, or mean that it is absent.
         found = dict(zip([item.id for item in plan.columns], plan.attributes, strict=True)).get(column, 0)
         return found > 0 and (plan.table.columns[found - 1].not_null or found in plan.table.row_key)
     if isinstance(plan, logical.Project):
+        # Only constants and plain columns are followed, through casts that keep a value non-NULL.
         computed = walk.computed_columns(plan).get(column)
         while (
             isinstance(computed, logical.Cast)
@@ -30,6 +32,8 @@ def never_null(plan: logical.Plan, column: int) -> bool:
         return True
     if isinstance(plan, _PASSING):
         return never_null(plan.input, column)
+
+    # An outer join pads one or both sides with NULLs, and grouping sets do that to the keys that a set omits.
     if isinstance(plan, logical.Join):
         if plan.kind in ("inner", "left", "semi", "anti") and column in walk.produced_columns(plan.left):
             return never_null(plan.left, column)

@@ -223,6 +223,11 @@ class Planner(JoinPlanner):
         return planned
 
     def _plan(self, node: logical.Plan) -> logical.Plan:
+        """Plan one node with the method for its kind.
+
+        The empty lists are the conditions: a scan or join below a filter gets them from `_filter` instead. Nodes that
+        offer no choice go to `_others`.
+        """
         if isinstance(node, logical.Scan):
             return self._scan(node, [])
         if isinstance(node, logical.VirtualScan):
@@ -359,7 +364,12 @@ class Planner(JoinPlanner):
             is_outer = any(part is item for item in outer)
             key = equalities([part], outside, own)[1] if is_outer else []
             is_safe = not (keyed or rest) or is_leakproof(key[0] if key else part)
-            (rest if not is_safe or (is_outer and not key) else keyed if key else inside).append(part)
+            if not is_safe or (is_outer and not key):
+                rest.append(part)
+            elif key:
+                keyed.append(part)
+            else:
+                inside.append(part)
         if not keyed:
             return None
         values, keys, types, _ = equalities(keyed, outside, own)
@@ -628,13 +638,19 @@ class Planner(JoinPlanner):
     def _ordered(
         self, source: logical.Plan, keys: Sequence[logical.SortKey], wanted: float | None
     ) -> logical.Plan | None:
-        """Plan `source` so that it yields rows ordered by `keys` without an added sort, or return None."""
+        """Plan `source` so that it yields rows ordered by `keys` without an added sort, or return None.
+
+        The request moves down through the nodes that preserve order, until it reaches one that can provide it.
+        `wanted` is the number of rows that will be read, or None for all.
+        """
+        # A volatile key has no order to find. A key that moves below a projection must not bypass a security barrier.
         if any(walk.is_volatile(key.expression) for key in keys):
             return None
         if isinstance(source, logical.Project | logical.ProjectSet) and not may_substitute(
             tuple(keys), walk.computed_columns(source)
         ):
             return None
+
         if isinstance(source, logical.Project):
             inner = self._ordered(source.input, _with_replaced(keys, walk.computed_columns(source)), wanted)
             if inner is None:
@@ -645,6 +661,8 @@ class Planner(JoinPlanner):
             return None if inner is None else replace(source, input=inner)
         if isinstance(source, logical.Aggregate):
             return self._ordered_groups(source, keys, wanted)
+
+        # These pay only if the consumer stops early. The last case is a subquery that already sorts by these keys.
         if wanted is not None and ENABLED.early_stop:
             if isinstance(source, logical.Window):
                 return self._ordered_window(source, keys, wanted)
@@ -656,6 +674,8 @@ class Planner(JoinPlanner):
             sort = source.input if isinstance(source, logical.Distinct) else source
             if isinstance(sort, logical.Sort) and sort.keys[: len(keys)] == tuple(keys):
                 return self._partly(source, wanted)
+
+        # A filter's conditions go along to the join or scan below it, where they can select an index range.
         conditions: list[logical.Expression] = []
         scan = source
         if isinstance(source, logical.Filter):
@@ -670,6 +690,8 @@ class Planner(JoinPlanner):
             return self._ordered_virtual(scan, conditions, keys)
         if isinstance(scan, logical.Scan) and ENABLED.ordered_scans:
             return self._ordered_scan(scan, conditions, keys, wanted)
+
+        # Any other filter keeps the order of its input, but needs more rows from it than it returns.
         if isinstance(source, logical.Concealed):
             inner = self._ordered(source.input, keys, wanted)
             return None if inner is None else replace(source, input=inner)
@@ -714,12 +736,17 @@ class Planner(JoinPlanner):
         keys: Sequence[logical.SortKey],
         wanted: float | None,
     ) -> logical.Plan | None:
+        """Return the cheapest scan that yields the rows in the order of `keys`, or None if no index has that order."""
         if type(keys[0]) is DistanceKey:
             return vector_scan(self, scan, conditions, keys[0].expression)
+
+        # `found` has the ranges that the conditions select, by index. A search by distance needs a limit.
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if item.path.key}
         nearest = paths_by_distance(scan, conditions, keys, rows, self, hides_rows=self.hides_rows) if wanted else ()
         plans = [self.with_path(scan, conditions, item.path, item.answered) for item in nearest]
+
+        # A key that the conditions fix to one value needs no order. An index without a range is read in full.
         keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
         own = produced_columns(scan)
         for shape in self.shapes(scan):
@@ -733,6 +760,8 @@ class Planner(JoinPlanner):
                 path = replace(path, rows=rows)
             answered = candidate.answered if candidate is not None else shape.predicate
             plans.append(self.with_path(scan, conditions, path, answered))
+
+        # Under a limit, only the cost of the first rows counts.
         if len(plans) == 1:
             return plans[0]
 
@@ -793,12 +822,16 @@ class Planner(JoinPlanner):
         """Plan a streaming aggregation over input ordered by grouping keys, or return None."""
         if node.grouping_sets is not None or not node.keys or not ENABLED.ordered_groups:
             return None
+
+        # Rows of one group must be adjacent, so each sort key must be a grouping key whose order separates its values.
         places = {column.id: place for place, column in enumerate(node.columns[: len(node.keys)])}
         wanted_keys = [key.expression for key in keys]
         if not all(isinstance(key, logical.ColumnRef) and key.id in places for key in wanted_keys):
             return None
         if not all(map(_is_exact, keys)):
             return None
+
+        # The input must supply enough rows for the wanted groups, at their mean size.
         replacements = {column.id: key for column, key in zip(node.columns, node.keys, strict=False)}
         rows = None
         if wanted is not None:

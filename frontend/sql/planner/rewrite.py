@@ -102,12 +102,16 @@ def simplify(expression: logical.Expression) -> logical.Expression:
         return expression.operand
     if not ENABLED.boolean_simplification and not isinstance(expression, logical.Cast | logical.ApplyTypmod):
         return expression
+
     if isinstance(expression, logical.BooleanOperation):
         return _simplify_boolean(expression)
     if isinstance(expression, logical.Not):
+        # NOT moves into its operand where it can. For a row, IS NOT NULL is not the negation of IS NULL.
         operand = expression.operand
         if isinstance(operand, logical.Constant):
-            return operand if operand.value is None else (FALSE if operand.value else TRUE)
+            if operand.value is None:
+                return operand
+            return FALSE if operand.value else TRUE
         if isinstance(operand, logical.Not):
             return operand.operand
         if isinstance(operand, logical.InList) or (isinstance(operand, logical.NullTest) and not operand.row):
@@ -192,6 +196,9 @@ def _constant(like: logical.Expression, value: object) -> logical.Constant:
 
 
 def _simplify_boolean(expression: logical.BooleanOperation) -> logical.Expression:
+    """Flatten an AND or OR, and remove its constant and repeated arguments."""
+    # `decisive` is the value that settles the result: true for OR, false for AND. The other one has no effect, and NULL
+    # must stay, because the result may depend on it.
     decisive = expression.operator == "or"
     parts: list[logical.Expression] = []
     seen: set[logical.Expression] = set()
@@ -205,11 +212,12 @@ def _simplify_boolean(expression: logical.BooleanOperation) -> logical.Expressio
                 if part.value is decisive:
                     return TRUE if decisive else FALSE
                 continue
-            if not _is_known(part, seen) or walk.is_volatile(part):
+            if not _is_known(part, seen) or walk.is_volatile(part):  # A volatile argument may differ each time.
                 parts.append(part)
+
     if not parts:
         return FALSE if decisive else TRUE
-    if decisive and ENABLED.or_to_in_list:
+    if decisive and ENABLED.or_to_in_list:  # `x = 1 OR x = 2` becomes `x IN (1, 2)`, which an index can answer.
         parts = _equalities_to_list(parts)
     if len(parts) == 1:
         return parts[0]
@@ -390,7 +398,11 @@ def _evaluation_order(condition: logical.Expression) -> int:
 
     A condition that cannot fail may guard another, as in kind = 'n' AND value::int > 2.
     """
-    return 2 if has_subquery(condition) else 0 if is_leakproof(condition) else 1 if _movable(condition) else 2
+    if has_subquery(condition):
+        return 2
+    if is_leakproof(condition):
+        return 0
+    return 1 if _movable(condition) else 2
 
 
 def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan:
@@ -559,8 +571,11 @@ def _is_null_with(expression: logical.Expression, ids: frozenset[int]) -> bool:
 
 
 def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logical.Plan:
+    """Push the conditions from above a join, and those of its ON clause, as far down as its kind allows."""
     if plan.kind == "left" and not plan.lateral and (unmatched := left_join_to_anti_join(plan, conditions)) is not None:
         return push(unmatched, conditions)
+
+    # A condition that rejects NULLs from one side removes the rows padded on that side, so the join need not add them.
     left_ids, right_ids = produced_columns(plan.left), produced_columns(plan.right)
     kind = plan.kind
     strict = conditions if ENABLED.outer_join_reduction else []
@@ -568,11 +583,15 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
         kind = "inner" if kind == "left" else "right"
     if kind in ("right", "full") and any(_rejects_null(item, left_ids) for item in strict):
         kind = "inner" if kind == "right" else "left"
+
+    # Each condition goes to one input, stays in the join, or remains above it.
     own = conjuncts(plan.condition)
     to_left: list[logical.Expression] = []
     to_right: list[logical.Expression] = []
     stay: list[logical.Expression] = []
     above: list[logical.Expression] = []
+
+    # A condition from above may enter only a side that is not padded, since it must also see the padded rows.
     left_open = kind in ("inner", "left", "semi", "anti")
     right_open = kind in ("inner", "right")
     for condition in conditions:
@@ -587,6 +606,8 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
             stay.append(condition)
         else:
             above.append(condition)
+
+    # For ON it is the reverse: it may not enter a side whose unmatched rows are returned, since it removes none.
     for condition in own:
         used = references(condition)
         if not _movable(condition) or (has_subquery(condition) and not _guards(condition, plan)):
@@ -597,6 +618,8 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
             to_right.append(condition)
         else:
             stay.append(condition)
+
+    # The join's conditions can imply further ones for a side, which may enter under the same rule as ON.
     if not plan.lateral:
         for_right: list[logical.Expression] = []
         for_left: list[logical.Expression] = []
@@ -606,6 +629,7 @@ def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logi
         if kind in ("inner", "right", "semi"):
             for_left = [*_implied(to_right, repeatable, left_ids), *_sides_of_or(repeatable, plan.left)]
         to_left, to_right = [*to_left, *for_left], [*to_right, *for_right]
+
     left = push(plan.left, to_left)
     right = push(plan.right, to_right)
     return filtered(replace(plan, kind=kind, left=left, right=right, condition=conjunction(stay)), above)

@@ -38,6 +38,7 @@ def paths_by_distance(
         hides_rows: The statement has a security barrier. A search computes the indexed expression for rows behind it,
             so the expression must not call a user-defined function or check a domain then.
     """
+    # The search returns the closest rows first and NULLs last, and has no order among equal distances.
     order, distance = keys[0], keys[0].expression
     if not isinstance(distance, logical.Call) or distance.operator not in METRICS or not ENABLED.distance_scans:
         return
@@ -45,10 +46,12 @@ def paths_by_distance(
         return
     if hides_rows and (planner.catalog is None or runs_user_code(planner.catalog, distance)):
         return
+
     own = walk.produced_columns(scan)
     for shape in planner.shapes(scan, inverted=True):
         item = _order_of(shape, distance, own)
         if item is not None and implies_index_predicate(shape, conditions, own, planner):
+            # Conditions on the same key column, such as an overlap, limit the search to a window.
             search = inverted_search(shape, conditions, own, table_rows)
             pairs = () if search is None else zip(search.path.search, search.path.conditions, strict=True)
             windows = [pair for pair in pairs if pair[0].part == item.part]

@@ -57,7 +57,9 @@ def _folded(condition: logical.Expression, probes: Probes) -> logical.Expression
         if isinstance(item, logical.Coalesce) and len(item.arguments) == 2 and not is_known_at_start(item):
             first, second = item.arguments
             is_null = probes.value_of(logical.NullTest(type=oids.BOOL, operand=first, negated=False))
-            return item if is_null is None else second if is_null.value else first
+            if is_null is None:
+                return item
+            return second if is_null.value else first
         # Do not descend into other nodes: they may supply CaseValues, which have no meaning outside them.
         return None if isinstance(item, logical.Call | logical.Not | logical.Cast) else item
 
