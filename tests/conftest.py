@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
+from journal import invariants
 from loadtest.target import free_ports
 from storage import optimizations
 from tests.fork_server import ForkedProcess
@@ -26,6 +27,7 @@ from tests.server import Server
 from tests.tiers import FUZZ, LOCAL_GATEWAY, SCALE_OUT, SEED
 
 optimizations.check_plans = True
+invariants.enable()
 gc.set_threshold(50_000, 20, 50)  # The defaults slow down imports and simulations.
 
 # Disable Hypothesis's time checks, because they depend on the machine's speed.

@@ -18,9 +18,12 @@ from zlib import crc32
 
 import msgspec
 
+from journal import invariants
 from journal.event import EntryKind, Event
 from tests.simulation.cluster import WITHOUT_DISK, Cluster, SimulatedNode
 from tests.simulation.history import Trace
+
+invariants.enable()  # Every simulation imports this module, also one that does not run under pytest.
 
 _CANDIDATE, _LEADER = 1, 2
 """Values of pysyncobj's _RAFT_STATE."""

@@ -1,0 +1,74 @@
+"""Assertions for hot paths. They run in the tests and the simulation, and add no bytecode in production.
+
+A *check* is a generator function with the parameters of the method that it checks. It asserts the preconditions, yields
+once while the method runs, and then asserts the postconditions. The `yield` evaluates to the method's result.
+
+    def _check_mark_durable(self) -> Check:
+        assert not self._buffer, "every record was written before the fsync"
+        durable_before = self.durable_index
+        yield
+        assert self.durable_index >= durable_before, "an fsync loses nothing"
+
+    @checked_by(_check_mark_durable)
+    def mark_durable(self) -> None: ...
+
+The class gets the method unchanged, until a test calls `enable`. Code that is not hot uses `assert` directly.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Generator
+from typing import Any, TypeVar, cast
+
+Check = Generator[None, Any, None]
+_Method = TypeVar("_Method", bound=Callable[..., Any])
+
+_is_enabled = False
+_waiting: list[tuple[type, str, _CheckedMethod]] = []
+"""(class, name, method) of the methods whose checks are not installed yet."""
+
+
+def checked_by(check: Callable[..., Check]) -> Callable[[_Method], _Method]:
+    """Attach a check to a plain method: not a coroutine, a generator or a property. The check must change nothing."""
+    return lambda method: cast(_Method, _CheckedMethod(method, check))
+
+
+def enable() -> None:
+    """Install the checks for the rest of this process, also those of classes that are imported later."""
+    global _is_enabled
+    _is_enabled = True
+    while _waiting:
+        owner, name, method = _waiting.pop()
+        setattr(owner, name, method.with_check())
+
+
+class _CheckedMethod:
+    """A placeholder in a class body, which learns its class and then replaces itself with a function."""
+
+    def __init__(self, method: Callable[..., Any], check: Callable[..., Check]) -> None:
+        self._method = method
+        self._check = check
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        if _is_enabled:
+            setattr(owner, name, self.with_check())
+        else:
+            setattr(owner, name, self._method)
+            _waiting.append((owner, name, self))
+
+    def with_check(self) -> Callable[..., Any]:
+        method, check = self._method, self._check
+
+        @functools.wraps(method)
+        def checked(*arguments: Any, **options: Any) -> Any:
+            steps = check(*arguments, **options)
+            next(steps)
+            result = method(*arguments, **options)  # If it raises, it has promised nothing.
+            try:
+                steps.send(result)
+            except StopIteration:
+                return result
+            raise AssertionError(f"{check.__qualname__} must yield exactly once")
+
+        return checked
