@@ -173,7 +173,7 @@ class Switches:
             values that are short or often written. A node reads again from its frontier when it needs more; a gateway
             has no open change stream, and fetches a missing value from a storage node.
         feed_relays: gateways and storage nodes pass the journal's events on to others. The member has more than eight
-            followers of their kind in their region; a follower returns to the member when its relay is late.
+            receivers of their kind in their region; a receiver returns to the member when its relay is late.
         lock_leases: a node grants locks without asking its region's lock manager. The lock is a writer's on a table
             that no DDL wants, or on a row of a table that no other node has locked recently and that no other
             transaction of the node may conflict with. The manager recalls the lease before it decides otherwise.

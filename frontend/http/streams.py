@@ -179,7 +179,7 @@ class Stream:
         # A client that resumes from the first heartbeat must still get the snapshot. No table has an OID below 1.
         self._cursor = begin.cursor._replace(table=begin.cursor.table or int(wanted.snapshot))
         self._encoder = LineEncoder(wanted.form, self._selection, begin.cursor, endpoint.version)
-        self._follower = tail.follow(begin.position, reader.database, before_images=True, tables=wanted.tables)
+        self._change_reader = tail.follow(begin.position, reader.database, before_images=True, tables=wanted.tables)
         self._heartbeat_due = 0.0
         self._sending: Sequence[Line] = ()
         self._work: asyncio.Task[None] | None = None
@@ -219,11 +219,11 @@ class Stream:
             started_us, started_us, "active", self._query, (None, None, None), is_sender=True,
             principal=startup.principal,
         )  # fmt: skip
-        state = "streaming" if self._follower.is_at_end else "catchup"
+        state = "streaming" if self._change_reader.is_at_end else "catchup"
         return SenderRow(session, state, (self._cursor.lsn + 1, None, None, None), (None, None, None), None)
 
     def _held_bytes(self) -> int:
-        return self._follower.held_bytes + sum(len(line.body) for line in self._sending)
+        return self._change_reader.held_bytes + sum(len(line.body) for line in self._sending)
 
     def _note(self, event: str, reason: str | None = None) -> None:
         startup = self._startup
@@ -246,8 +246,8 @@ class Stream:
         work = receiving = None
         try:
             try:
-                if self._follower.tables:
-                    await waiting.call(self._require_tables, self._follower.tables)
+                if self._change_reader.tables:
+                    await waiting.call(self._require_tables, self._change_reader.tables)
                 if has_regional_limit(self._services, self.reader) and (refusal := await self._refusal_in_region()):
                     raise refusal
             except HttpError as error:
@@ -270,7 +270,7 @@ class Stream:
                     self.terminate(self._error or credential_revoked())
             await self._close_response(request, work)
         finally:
-            self._follower.close()
+            self._change_reader.close()
             self._sending = ()
             for task in (work, receiving):
                 if task is not None:
@@ -314,7 +314,9 @@ class Stream:
             await self._send_rows()
         while True:
             try:
-                parts = await self._follower.next(min(PRIVILEGE_CHECK_SECONDS, max(0.0, self._heartbeat_due - now())))
+                parts = await self._change_reader.next(
+                    min(PRIVILEGE_CHECK_SECONDS, max(0.0, self._heartbeat_due - now()))
+                )
             except (IndexError, HistoryRemoved):
                 raise await waiting.call(not_retained, self._tail) from None
             if parts:
@@ -385,7 +387,7 @@ class Stream:
 
     async def _send_heartbeat(self) -> None:
         closed_us = None
-        if self._follower.position > self._tail.view.frontier.position:
+        if self._change_reader.position > self._tail.view.frontier.position:
             closed_us = self._history.closed_us()
         await self._writer.send_heartbeat(heartbeat(self._cursor, self._last_commit, closed_us))
         self._heartbeat_due = asyncio.get_running_loop().time() + self._heartbeat_seconds

@@ -204,10 +204,10 @@ class WebhookSender:
 
     async def _deliver_all(self) -> None:
         position = await waiting.call(position_at_lsn, self._tail.log, self._slot.confirmed_lsn)
-        encoder, follower = self._open(position, Cursor(self._slot.confirmed_lsn - 1))
+        encoder, change_reader = self._open(position, Cursor(self._slot.confirmed_lsn - 1))
         try:
             while True:
-                parts = await follower.next(PROGRESS_SECONDS)
+                parts = await change_reader.next(PROGRESS_SECONDS)
                 left = list(reversed(parts))
                 while left:
                     lines, last = await waiting.call(encoder.encode_some, left, MESSAGE_BYTES, math.inf)
@@ -219,9 +219,9 @@ class WebhookSender:
                     self._silent_until = asyncio.get_running_loop().time() + SILENT_SECONDS_MAX
                 await self._confirm()
                 if await self._resend() and not self._has_delivered:
-                    self._done_before = follower.position
+                    self._done_before = change_reader.position
         finally:
-            follower.close()
+            change_reader.close()
 
     # ── Message delivery ─────────────────────────────────────────────────────────────────────────────────────────────
 

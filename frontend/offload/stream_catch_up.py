@@ -55,7 +55,7 @@ class CatchUpProgress(NamedTuple):
 async def send_backlog(
     workers: WorkerPool,
     tail: JournalTailer,
-    follower: ChangeReader,
+    change_reader: ChangeReader,
     lsn: int,
     encode: Callable[[Part], bytes | None],
     deliver: Callable[[bytes], None],
@@ -66,7 +66,7 @@ async def send_backlog(
     progress.
 
     Args:
-        follower: The consumer's read position in the journal, which is advanced past what was sent.
+        change_reader: The consumer's read position in the journal, which is advanced past what was sent.
         lsn: The LSN of the next change for the consumer.
         encode: The consumer's encoder. It runs in the worker, so any state that it changes is lost. It returns None
             to leave this transaction and the following ones to the node.
@@ -76,24 +76,24 @@ async def send_backlog(
         SqlError: An error raised by `encode`.
     """
     log = tail.log
-    if follower.is_at_end or not workers.enabled or log.large_behind or follower.is_inside_large:
+    if change_reader.is_at_end or not workers.enabled or log.large_behind or change_reader.is_inside_large:
         return None
-    if follower.position < log.first_position:  # only the node can read the archive
+    if change_reader.position < log.first_position:  # only the node can read the archive
         return None
     end_lsn = log.written_lsn if log.is_remote else log.lsn  # `lsn` writes queued events, which a worker must not do
     if end_lsn - lsn < BACKLOG_BYTES_MIN or not workers.has_room(BackgroundJob.login_role_oid):
         return None
-    records: Iterable[LocatedRecord] = log.records(follower.position, read_bytes=BACKLOG_BYTES_MIN)
+    records: Iterable[LocatedRecord] = log.records(change_reader.position, read_bytes=BACKLOG_BYTES_MIN)
     if log.is_remote:  # The worker has no connection to the journal member.
         records = await waiting.call(_small_events, records)
         if not workers.has_room(BackgroundJob.login_role_oid):
             return None
     job = BackgroundJob(tail.view, deliver)
-    work = _send(tail, follower, records, encode, job)
+    work = _send(tail, change_reader, records, encode, job)
     passed: CatchUpProgress = await run_background_job(workers, job, work)
-    if passed.position == follower.position:
+    if passed.position == change_reader.position:
         return None  # The worker could not proceed. The node reads the same event and reports any error.
-    follower.skip_to(passed.position)
+    change_reader.skip_to(passed.position)
     tail.streamed_bytes += passed.byte_count
     return passed
 
@@ -111,7 +111,7 @@ def _small_events(records: Iterable[LocatedRecord]) -> list[LocatedRecord]:
 
 def _send(
     tail: JournalTailer,
-    follower: ChangeReader,
+    change_reader: ChangeReader,
     records: Iterable[LocatedRecord],
     encode: Callable[[Part], bytes | None],
     job: BackgroundJob,
@@ -121,7 +121,7 @@ def _send(
     Garbage collection is disabled, because it would take a third of the time and the worker exits soon.
     """
     gc.disable()
-    position, database = follower.position, follower.database
+    position, database = change_reader.position, change_reader.database
     assert database is not None  # logical replication reads one database
     decoder: Decoder | None = None
     out: list[bytes] = []
@@ -138,7 +138,7 @@ def _send(
                 if event.position < position:
                     continue
                 if decoder is None:
-                    decoder = Decoder(tail.view, event.commit_ts - 1, before_images=follower.before_images)
+                    decoder = Decoder(tail.view, event.commit_ts - 1, before_images=change_reader.before_images)
                     decoder.expect(upcoming)
                 if event.more or decoded_bytes > JOB_BYTES_MAX or (part := decoder.decode(located)) is None:
                     last = 0  # Stop: consuming a large transaction may take longer than a worker should live.

@@ -3,7 +3,7 @@
     event log ──append──▶ JournalTailer: decodes every few ms ──▶ cache of recent Parts ──▶ caught-up ChangeReaders
         └──────────────── read and decoded separately by each lagging reader ─────────────▶ lagging ChangeReader
 
-Each consumer has a `ChangeReader`, also called a follower of the tailer (unrelated to Raft followers). Nothing is
+Each consumer has a `ChangeReader`. Nothing is
 decoded while there are no readers. A caught-up reader costs only its share of encoding and sending. A lagging reader
 reads the event log at its own pace, and all lagging readers together use at most `LOOP_SHARE` of the event loop's time.
 A stalled reader costs nothing, because nothing is queued for it.
@@ -30,14 +30,14 @@ from storage.before_images import HistoryRemoved
 from storage.view import StorageView
 
 INTERVAL_SECONDS = 0.004
-"""Interval for batching new transactions. Each dispatch to followers costs as much as one or two transactions."""
+"""Interval for batching new transactions. Each dispatch to readers costs as much as one or two transactions."""
 PARTS_MAX = 5000
 BYTES_MAX = 8 << 20
 """Size limit of the cache of decoded transactions, measured by `Part.size_bytes`."""
 QUEUED_MAX = 20_000
-"""Limit on the events that wait for the shared decoder. Beyond it, followers read the event log."""
+"""Limit on the events that wait for the shared decoder. Beyond it, readers read the event log."""
 BATCH_BYTES_MAX = 256 << 10
-"""Size limit of one batch for a follower, which may hold the batch while its consumer is not reading."""
+"""Size limit of one batch for a reader, which may hold the batch while its consumer is not reading."""
 STEP_SECONDS = 0.002
 SLICE_SECONDS = 0.01
 """The time after which a step is suspended within a transaction. The watchdog cannot preempt reads from storage."""
@@ -45,7 +45,7 @@ LOOP_SHARE = 0.2
 PAUSE_SECONDS_MAX = 0.1
 READ_BYTES = 128 << 10
 WRITES_MAX = 500
-"""Events with more writes than this, or too large for one part, are decoded incrementally by each follower."""
+"""Events with more writes than this, or too large for one part, are decoded incrementally by each reader."""
 
 
 class JournalTailer:
@@ -60,7 +60,7 @@ class JournalTailer:
         self.log = log
         self.view = view
         self.stay_awake = stay_awake
-        self.followers: set[ChangeReader] = set()
+        self.readers: set[ChangeReader] = set()
         self.reading = 0
         self.streamed_bytes = 0  # the size of the rows that all readers have received
         self._waiting: set[asyncio.Future[None]] = set()
@@ -72,7 +72,7 @@ class JournalTailer:
         self.step_began = 0.0  # when the running decoder got the event loop
         self._is_dispatching = False  # `_dispatch` is scheduled, or is waiting for before-images
 
-    # ── Followers ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── Readers ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def follow(
         self,
@@ -89,18 +89,18 @@ class JournalTailer:
             before_images: Whether updates include the complete old row.
             tables: The tables whose changes it needs, or None for all. It may also receive changes to other tables.
         """
-        follower = ChangeReader(self, position, database, before_images, tables)
-        self.followers.add(follower)
+        reader = ChangeReader(self, position, database, before_images, tables)
+        self.readers.add(reader)
         decoder = self._decoder
         if decoder is None or decoder.tables is not None or decoder.before_images < before_images:
-            self._forget()  # the shared decoder may omit data that this follower needs
+            self._forget()  # the shared decoder may omit data that this reader needs
         self.log.on_append = self._appended
-        return follower
+        return reader
 
-    def leave(self, follower: ChangeReader) -> None:
+    def leave(self, reader: ChangeReader) -> None:
         """Unregister a change stream reader. Decoding stops when none is left."""
-        self.followers.discard(follower)
-        if not self.followers:
+        self.readers.discard(reader)
+        if not self.readers:
             self.log.on_append = None
             self._abandon()
 
@@ -177,9 +177,9 @@ class JournalTailer:
             asyncio.get_running_loop().call_later(INTERVAL_SECONDS, self._dispatch)
 
     def _dispatch(self) -> None:
-        """Decode new events for up to `STEP_SECONDS`, then wake the waiting followers."""
+        """Decode new events for up to `STEP_SECONDS`, then wake the waiting readers."""
         oldest = self._parts[0].position if self._parts else 0
-        if not any(follower.is_at_end and follower.position >= oldest for follower in self.followers):
+        if not any(reader.is_at_end and reader.position >= oldest for reader in self.readers):
             self._abandon()
         waiting.start(self._decode_new, self._dispatched)
 
@@ -191,7 +191,7 @@ class JournalTailer:
 
     def _dispatched(self, _: None, error: BaseException | None) -> None:
         if error is not None:
-            self._abandon()  # Each follower decodes for itself, and so only those that need the failed read fail.
+            self._abandon()  # Each reader decodes for itself, and so only those that need the failed read fail.
         self._is_dispatching = bool(self._new)
         if self._is_dispatching:
             asyncio.get_running_loop().call_soon(self._dispatch)
@@ -219,7 +219,7 @@ class JournalTailer:
             decoder.expect(lambda: (each.event for each in new))
         part = decoder.decode(located)
         if reset_count != self._reset_count:
-            return  # followers have come or gone while it waited or was preempted
+            return  # readers have come or gone while it waited or was preempted
         self._decoder = decoder
         new.popleft()
         if part is None:
@@ -236,14 +236,14 @@ class JournalTailer:
         self._new.clear()
 
     def _new_decoder(self, commit_ts: int) -> Decoder:
-        """Create a decoder that covers the tables and before-images needed by all followers."""
-        before_images = any(follower.before_images for follower in self.followers)
-        chosen = [follower.tables for follower in self.followers if follower.tables is not None]
-        tables = frozenset[TableName]().union(*chosen) if len(chosen) == len(self.followers) else None
+        """Create a decoder that covers the tables and before-images needed by all readers."""
+        before_images = any(reader.before_images for reader in self.readers)
+        chosen = [reader.tables for reader in self.readers if reader.tables is not None]
+        tables = frozenset[TableName]().union(*chosen) if len(chosen) == len(self.readers) else None
         return Decoder(self.view, commit_ts, before_images=before_images, tables=tables, pause=self.pause)
 
     def _forget(self) -> None:
-        """Clear the cache and the shared decoder. Followers that need these transactions read the event log."""
+        """Clear the cache and the shared decoder. Readers that need these transactions read the event log."""
         self._parts.clear()
         self._bytes = 0
         self._decoder = None

@@ -5,7 +5,7 @@
 A member that lacks entries which its peers have compacted requests records up to a *cut* (`journal.feeds.catch_up`).
 The cut is a Raft index, with its term, up to which the records contain all events, so that the member's Raft log can
 start there. It precedes the first fragment of every undecided large transaction, because fragments exist only in the
-Raft log. Nodes that are not members follow the journal through `journal.remote.follower` instead.
+Raft log. Nodes that are not members follow the journal through `journal.remote.receiver` instead.
 
 Records are sent as the event log holds them, without decoding or encoding events. The receiver verifies the position,
 timestamp and hash chain of every event (`EventLog.append_record`), so a feed can lag but cannot deliver wrong data. Any

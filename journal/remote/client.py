@@ -3,7 +3,7 @@
 | component    | state                                              | module                    |
 | ------------ | -------------------------------------------------- | ------------------------- |
 | `Links`      | a channel to each member; which of them is current | `journal.remote.links`    |
-| `Follower`   | the place in the journal; callers that wait for it | `journal.remote.follower` |
+| `FeedReceiver`   | the place in the journal; callers that wait for it | `journal.remote.receiver` |
 | `RelayLinks` | the channels on which the feed is relayed          | `journal.remote.relays`   |
 | `Commits`    | proposals and fragments without a verdict          | `journal.remote.commits`  |
 
@@ -32,11 +32,11 @@ from journal.reads.barriers import BUSY_APPLY_SECONDS, SPACING_SECONDS, WAITERS_
 from journal.reads.in_flight import Accept, Entry
 from journal.remote import messages
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
-from journal.remote.follower import EventsUnavailable as EventsUnavailable
-from journal.remote.follower import Follower
 from journal.remote.in_flight import InFlightCopy
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Confirmed, Status
+from journal.remote.receiver import EventsUnavailable as EventsUnavailable
+from journal.remote.receiver import FeedReceiver
 from journal.remote.shares import EVERYTHING, Interest
 from journal.runtime.lifecycle import Lifetime
 from journal.trusted_time import Period
@@ -80,13 +80,13 @@ class JournalClient:
         self.adjudicator = Adjudicator(window_us=PREDICTED_US)
         self._predicts = predicts
         self._links = links = Links(endpoint, self.lifetime, members)
-        self._follower = follower = Follower(endpoint, self.lifetime, links)
-        self._commits = Commits(self.lifetime, links, follower, self.clock)
+        self._receiver = receiver = FeedReceiver(endpoint, self.lifetime, links)
+        self._commits = Commits(self.lifetime, links, receiver, self.clock)
         self._reads: list[_Read] = []  # waiting for the next BARRIER request
         self._barriers_count = 0
         self._copy: InFlightCopy | None = None
         self.propose, self.propose_large = self._commits.propose, self._commits.propose_large
-        links.on_change, links.on_status, links.on_tick = self._on_change, follower.on_status, follower.on_tick
+        links.on_change, links.on_status, links.on_tick = self._on_change, receiver.on_status, receiver.on_tick
         links.on_time = lambda reading: self.clock.judge([reading], is_voter=False)
         endpoint.serve(messages.BARRIER, self._serve_barrier)
 
@@ -124,14 +124,14 @@ class JournalClient:
 
     def _end(self) -> None:
         self._links.stop()
-        self._follower.stop()
+        self._receiver.stop()
 
     def _on_change(self, former: Channel | None, channel: Channel) -> None:
         logger.info("using the journal member %s", channel.name)
         if former is not None:
             former.send(messages.UNFOLLOW, 0)
-        self._follower.relays.close()  # a relay confirms barriers only for the followers of its own member
-        self._follower.resume()
+        self._receiver.relays.close()  # a relay confirms barriers only for the receivers of its own member
+        self._receiver.resume()
         for callback in self.on_connected:
             self.lifetime.loop.call_soon(callback, channel)
 
@@ -172,7 +172,7 @@ class JournalClient:
 
     def now_us(self) -> int:
         """Return the journal's time (µs) as last reported, whatever this host's clock says."""
-        return max(self._follower.closed_us, self.frontier.commit_ts)
+        return max(self._receiver.closed_us, self.frontier.commit_ts)
 
     def expiry_us(self) -> int:
         """Return the time (µs) by which history expires: the journal's, unless the member's is behind that."""
@@ -186,7 +186,7 @@ class JournalClient:
     async def _connected(self, timeout_seconds: float) -> Channel:
         links, loop = self._links, self.lifetime.loop
         deadline = loop.time() + timeout_seconds
-        while (channel := self._follower.channel) is None:
+        while (channel := self._receiver.channel) is None:
             if not self.lifetime.running or loop.time() > deadline:
                 raise ConnectionError(links.problems)
             await asyncio.sleep(_POLL_SECONDS)
@@ -233,7 +233,7 @@ class JournalClient:
             self._commits.adjudicator = self.adjudicator
             subscriber = partial(self._restore, subscriber)
         early = early if rows and not self._predicts else None
-        self._follower.subscribe(subscriber, after, commit_ts, early, address, has_rows=rows)
+        self._receiver.subscribe(subscriber, after, commit_ts, early, address, has_rows=rows)
 
     def want(self, interest: Interest) -> None:
         """Say what the subscriber needs of the events that it is given after this call. It may be given more.
@@ -244,17 +244,17 @@ class JournalClient:
         """
         if self._predicts and interest.ranges is not None:
             raise ValueError("a client that predicts conflicts needs all keys")
-        self._follower.want(interest)
+        self._receiver.want(interest)
 
     def observe(self, observer: Subscriber | None) -> None:
         """Call `observer` with each batch right after the subscriber, except for events published from staged rows.
 
         While there is an observer, small events have all their writes and values.
         """
-        self._follower.observe(observer)
+        self._receiver.observe(observer)
 
     def _restore(self, subscriber: Subscriber, events: list[Event]) -> None:
-        if (proposed := self._commits.proposed) and not self._follower.interest.has_values:
+        if (proposed := self._commits.proposed) and not self._receiver.interest.has_values:
             for event in events:
                 if event.txid in proposed and not (event.more or event.part):
                     event.writes = decode_proposal(proposed[event.txid]).writes
@@ -264,7 +264,7 @@ class JournalClient:
     @property
     def frontier(self) -> Frontier:
         """Return the position and commit timestamp of the last event delivered to the subscriber."""
-        return self._follower.frontier
+        return self._receiver.frontier
 
     async def reached(self, position: int) -> None:
         """Wait until the event at `position` has been delivered to the subscriber.
@@ -278,15 +278,15 @@ class JournalClient:
             await self._wait(position)
 
     async def _wait(self, position: int) -> bool:
-        return await result_of(partial(self._follower.wait, position))
+        return await result_of(partial(self._receiver.wait, position))
 
     async def reaches(self, position: int, channel: Channel | None = None) -> bool:
         """Wait for the position that a reply on `channel` has named. Return False if the events stop coming first."""
-        return self._follower.expect(channel, position) or await self._wait(position)
+        return self._receiver.expect(channel, position) or await self._wait(position)
 
     def restage(self) -> None:
         """Unstage all rows that `early` has been given, and stage them again from each transaction's beginning."""
-        self._follower.restage()
+        self._receiver.restage()
 
     def events(self, after: int, interest: Interest = EVERYTHING) -> AsyncIterator[list[Event]]:
         """Yield the events after a position, in batches as a subscriber with that interest receives them.
@@ -299,7 +299,7 @@ class JournalClient:
             EventsUnavailable: No member has the next event any more. The client keeps running.
             ConnectionError: No member could be reached for ten seconds.
         """
-        return self._follower.events(after, interest)
+        return self._receiver.events(after, interest)
 
     async def commit_ts(self, position: int) -> int | None:
         """Return the commit timestamp of an event, or None if the journal has not reached that position.
@@ -308,7 +308,7 @@ class JournalClient:
             EventsUnavailable: No member has the events after that position any more.
             ConnectionError: No member could be reached for ten seconds.
         """
-        found = await self._follower.ask(
+        found = await self._receiver.ask(
             position + 1, messages.COMMIT_TS, position, lambda found: found != messages.REMOVED
         )
         return None if found == messages.ABSENT else found
@@ -331,7 +331,7 @@ class JournalClient:
         if txid in self._commits.undecided:
             return TransactionStatus.PENDING
         try:
-            status, position = await self._follower.ask(None, messages.RESOLVE, (txid, fences))
+            status, position = await self._receiver.ask(None, messages.RESOLVE, (txid, fences))
         except ConnectionError:
             return TransactionStatus.UNKNOWN
         return status if await self.reaches(position) else TransactionStatus.UNKNOWN
@@ -362,11 +362,11 @@ class JournalClient:
     def await_position(self, position: int, callback: ReadCallback) -> None:
         """Do what `barrier` does, without a request, if all such commits are known to end at a later `position`."""
         deadline = self.lifetime.loop.time() + BUSY_APPLY_SECONDS
-        self._follower.wait(position, lambda is_reached: callback(None if is_reached else _BEHIND), deadline)
+        self._receiver.wait(position, lambda is_reached: callback(None if is_reached else _BEHIND), deadline)
 
     def _serve_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
-        """Confirm the barrier of a follower below like a read of this node: by a request that has yet to be sent."""
-        self.barrier(lambda refusal: reply(Confirmed(refusal, self.frontier.position, self._follower.closed_us)))
+        """Confirm the barrier of a receiver below like a read of this node: by a request that has yet to be sent."""
+        self.barrier(lambda refusal: reply(Confirmed(refusal, self.frontier.position, self._receiver.closed_us)))
 
     def _start_barrier(self, reads: list[_Read]) -> None:
         if reads is self._reads and reads:
@@ -375,19 +375,19 @@ class JournalClient:
             deadline = float("inf")  # until the first failure, because a busy member may take long to answer
             if (
                 (relay := self._links.relay) is None
-                or (member := self._follower.channel) is None
+                or (member := self._receiver.channel) is None
                 or self._by_key(reads)
             ):
                 self._ask_barrier(reads, deadline)
             else:
                 done = partial(self._on_barrier, reads, deadline, member)
-                self._follower.relays.ask_barrier(relay, done, partial(self._ask_barrier, reads, deadline))
+                self._receiver.relays.ask_barrier(relay, done, partial(self._ask_barrier, reads, deadline))
 
     def _by_key(self, reads: list[_Read]) -> bool:
         return self.status.has_holders and any(accept for _, accept in reads)
 
     def _ask_barrier(self, reads: list[_Read], deadline: float) -> None:
-        channel = self._follower.channel
+        channel = self._receiver.channel
         done = partial(self._on_barrier, reads, deadline, channel)
         if channel is None:
             done(None)
@@ -420,11 +420,11 @@ class JournalClient:
         last = None if copy is None else copy.take(reply)
         self._barriers_count -= 1
         self._start_barrier(self._reads)
-        if refusal is not None or self._follower.expect(channel, position, reply.closed_us):
+        if refusal is not None or self._receiver.expect(channel, position, reply.closed_us):
             self._release(reads, refusal, last)
         else:
             deadline = loop.time() + BUSY_APPLY_SECONDS
-            self._follower.wait(
+            self._receiver.wait(
                 position, lambda is_reached: self._release(reads, None if is_reached else _BEHIND, last), deadline
             )
 

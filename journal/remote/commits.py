@@ -34,9 +34,9 @@ from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback
 from journal.raft.forwarding import REFUSALS
 from journal.remote import messages
-from journal.remote.follower import Follower
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Decided, Status
+from journal.remote.receiver import FeedReceiver
 from journal.runtime.lifecycle import Lifetime
 
 LEADER_SECONDS_MAX = 3.0
@@ -85,7 +85,7 @@ class Commits:
         proposed: The encoded proposals among them, by transaction id.
     """
 
-    def __init__(self, lifetime: Lifetime, links: Links, follower: Follower, clock: HybridClock) -> None:
+    def __init__(self, lifetime: Lifetime, links: Links, receiver: FeedReceiver, clock: HybridClock) -> None:
         self.lifetime = lifetime
         self.links = links
         self.clock = clock
@@ -93,7 +93,7 @@ class Commits:
         self.undecided: dict[int, int] = {}
         self.proposed: dict[int, bytes] = {}
         self.bytes_count = 0
-        self._follower = follower
+        self._receiver = receiver
 
     def propose(self, proposal: Proposal, callback: Callback) -> None:
         """Submit a proposal. `callback(verdict)` runs later on the event loop, never from within this call."""
@@ -133,7 +133,7 @@ class Commits:
         self._send(_Request(kind, txid, msgspec.Raw(data), callback))
 
     def _send(self, request: _Request) -> None:
-        channel = self._follower.channel
+        channel = self._receiver.channel
         if channel is not None:
             channel.request(request.kind, request.data, partial(self._on_reply, request, channel))
         else:
@@ -148,13 +148,13 @@ class Commits:
             self._retry(request, verdict)
         elif request.is_in_doubt and outcome in _INCONCLUSIVE:
             self._answer(request, _LOST)
-        elif self._follower.expect(channel, position):
+        elif self._receiver.expect(channel, position):
             self._answer(request, verdict)
         else:
-            self._follower.wait(position, partial(self._on_waited, request, verdict))
+            self._receiver.wait(position, partial(self._on_waited, request, verdict))
 
     def _on_waited(self, request: _Request, verdict: Verdict, is_reached: bool) -> None:
-        has_event = is_reached or verdict.position <= self._follower.frontier.position
+        has_event = is_reached or verdict.position <= self._receiver.frontier.position
         self._answer(request, verdict if has_event else _LOST)
 
     def _retry(self, request: _Request, verdict: Verdict) -> None:

@@ -1,17 +1,17 @@
 """A member's side of the feed: sends committed events to clients that are not members.
 
-    behind    client ── READ ──▶ a page of the event log, as background work; the last page makes the client a follower
-    follower  each batch is divided into shares (`journal.remote.shares`) and pushed (`journal.remote.relays`)
+    behind    client ── READ ──▶ a page of the event log, as background work; the last page makes the client a receiver
+    receiver  each batch is divided into shares (`journal.remote.shares`) and pushed (`journal.remote.relays`)
 
-The member keeps no queue for a follower. One that does not read its messages stops being a follower, notices the gap
+The member keeps no queue for a receiver. One that does not read its messages stops being a receiver, notices the gap
 from the position in the next reply, and reads pages again.
 
-**Large transactions.** A follower that stores rows fetches its share of their fragments one at a time while they are
-undecided, and at the commit receives only the event's last part. Any other follower receives a summary of each part,
-which is made when the fragment arrives. A follower that lacks many fragments reads the missing parts from the event
+**Large transactions.** A receiver that stores rows fetches its share of their fragments one at a time while they are
+undecided, and at the commit receives only the event's last part. Any other receiver receives a summary of each part,
+which is made when the fragment arrives. A receiver that lacks many fragments reads the missing parts from the event
 log. None of this passes through relays.
 
-Hot path: `published` runs once per batch while there are followers. Measured by tests/journal/remote/bench_feed.py.
+Hot path: `published` runs once per batch while there are receivers. Measured by tests/journal/remote/bench_feed.py.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ READS_MAX = 64
 """Limit on the unanswered reads of one channel, and on its remembered places in the event log."""
 
 _LACKING_MAX = 8
-"""A follower that lacks at most this many fragments at the commit receives them with it."""
+"""A receiver that lacks at most this many fragments at the commit receives them with it."""
 
 _REPAIR_SECONDS = 1.0
 _RETRY_SECONDS = 0.005
@@ -102,7 +102,7 @@ class _Reader:
     """The state of one channel that reads events.
 
     Attributes:
-        share: The name of a follower's share, or None if it accepts no deliveries.
+        share: The name of a receiver's share, or None if it accepts no deliveries.
         following: Its last request to follow. An earlier one, with another interest, may be answered after it.
         places: Where in the event log to continue, by (position, part). A search would start at the event's first part.
         fragments: The number of fragments that the client has of each transaction. None if it does not fetch them.
@@ -127,7 +127,7 @@ class FeedServer:
         confirm: Calls back once the replica has every commit that has been acknowledged anywhere.
 
     Attributes:
-        followers: The channels that have been sent every event, or have it on its way.
+        receivers: The channels that have been sent every event, or have it on its way.
         trees: Those that accept deliveries, including any that are reading pages again.
     """
 
@@ -138,7 +138,7 @@ class FeedServer:
         self._events = replica.events
         self._confirm = confirm
         self._readers: dict[Channel, _Reader] = {}
-        self.followers: dict[Channel, _Reader] = {}
+        self.receivers: dict[Channel, _Reader] = {}
         self.trees = RelayTrees(self._lifetime.loop)
         endpoint.serve(messages.COMMIT_TS, self._on_commit_ts)
         endpoint.serve(messages.READ, self._on_read)
@@ -156,26 +156,26 @@ class FeedServer:
         self._suspend(channel)
 
     def _suspend(self, channel: Channel) -> None:
-        self.followers.pop(channel, None)
+        self.receivers.pop(channel, None)
         if (reader := self._readers.get(channel)) is not None:
             reader.following = None
             if reader.wants_fragment is not None:
                 reader.wants_fragment(None)
                 reader.wants_fragment = reader.fragments = None
-        if not (self.followers or self.trees.places):
+        if not (self.receivers or self.trees.places):
             self._machine.relay = None
 
     def heard(self, channel: Channel) -> None:
         """Record that a client is responsive, and tell it of large transactions that have ended."""
         self.trees.heard(channel)
-        if (reader := self.followers.get(channel)) is not None:
+        if (reader := self.receivers.get(channel)) is not None:
             reader.heard_at = self._lifetime.loop.time()
             self._offer(reader)
 
     # ---- pushing ----------------------------------------------------------------------------------------------------
 
     def published(self, events: list[Event]) -> None:
-        """Push a batch of small events to all followers."""
+        """Push a batch of small events to all receivers."""
         divider, routes = self.trees.plan()
         shares, after = divider.divide(events), events[0].position - 1
         for channel, route in routes:
@@ -183,9 +183,9 @@ class FeedServer:
                 self._unfollow(channel)
 
     def staged(self, transaction: StagedTransaction, fragment: Fragment) -> None:
-        """Offer a fragment to the followers that store rows, and summarize it for the others."""
+        """Offer a fragment to the receivers that store rows, and summarize it for the others."""
         self._lifetime.soon(self._offer_all)
-        if all(each.has_rows for each in self.followers.values()) or len(transaction.summaries) != fragment.number:
+        if all(each.has_rows for each in self.receivers.values()) or len(transaction.summaries) != fragment.number:
             return
         is_bulk = transaction.keys_count > self._replica.settings.bulk_keys_max
         packed = encode_writes(summarize(decode_writes(fragment.packed), is_bulk=is_bulk))
@@ -197,7 +197,7 @@ class FeedServer:
         """Push a large event: its summarized parts if they are available and wanted, and otherwise its last part."""
         alike: dict[tuple[int, int | None], list[Channel]] = {}
         summarized_for = []
-        for channel, each in self.followers.items():
+        for channel, each in self.receivers.items():
             lacking = 0 if each.fragments is None else last.part - each.fragments.get(last.txid, 0)
             if summarized is not None and not each.has_rows:
                 summarized_for.append(channel)
@@ -226,11 +226,11 @@ class FeedServer:
     # ---- fragments --------------------------------------------------------------------------------------------------
 
     def is_fetched(self, txid: int, fragments_count: int) -> bool:
-        """Check whether every responsive follower that stages rows has this many fragments of a transaction."""
+        """Check whether every responsive receiver that stages rows has this many fragments of a transaction."""
         since = self._lifetime.loop.time() - RESPONSIVE_SECONDS
         return all(
             each.fragments is None or each.heard_at < since or each.fragments.get(txid, 0) >= fragments_count
-            for each in self.followers.values()
+            for each in self.receivers.values()
         )
 
     def _on_fragment(self, channel: Channel, fragments: dict[int, int], reply: Reply) -> None:
@@ -241,7 +241,7 @@ class FeedServer:
         self.heard(channel)
 
     def _offer_all(self) -> None:
-        for reader in self.followers.values():
+        for reader in self.receivers.values():
             self._offer(reader)
 
     def _offer(self, reader: _Reader) -> None:
@@ -322,7 +322,7 @@ class FeedServer:
             page = self._page(reader, request)
             if page.is_last and request.follows and reader.following is request:
                 reader.has_rows, reader.share = request.has_rows, request.interest.share
-                self.followers[channel] = reader
+                self.receivers[channel] = reader
                 self.trees.add(channel, request.interest, request.address)
                 self._machine.relay = self
                 self._replica.applier.mark_active()

@@ -91,7 +91,7 @@ class Read(msgspec.Struct, array_like=True):
         has_rows: False if the parts of large events are to be summarized (`journal.remote.feed_server.summarize`).
         follows: Whether the member is to push new events once a page has reached the end of its event log.
         interest: What the client needs.
-        address: Where other followers reach the client, or None if it neither is nor uses a relay.
+        address: Where other receivers reach the client, or None if it neither is nor uses a relay.
         relay: The name of the relay that the client listens to, or "".
     """
 
@@ -119,13 +119,13 @@ class Page(msgspec.Struct, array_like=True):
 
 
 class Route(msgspec.Struct, array_like=True, gc=False):
-    """A follower in a relay tree.
+    """A receiver in a relay tree.
 
     Attributes:
         name, port: Those of its address. The name alone is not unique, because a node's local gateways have it too.
         share: The name of its share.
-        shares: The names of the shares that it and the followers below it need.
-        below: An encoded list[Route] of the followers that it feeds.
+        shares: The names of the shares that it and the receivers below it need.
+        below: An encoded list[Route] of the receivers that it feeds.
     """
 
     name: str
@@ -136,7 +136,7 @@ class Route(msgspec.Struct, array_like=True, gc=False):
 
 
 class Delivery(msgspec.Struct, array_like=True, gc=False):
-    """A batch of small events, for a follower and all that are below it.
+    """A batch of small events, for a receiver and all that are below it.
 
     Attributes:
         after: The position before the batch.
@@ -151,7 +151,7 @@ class Delivery(msgspec.Struct, array_like=True, gc=False):
 
 
 class RelayedStatus(msgspec.Struct, array_like=True):
-    """The status of the named member, for all that are below a follower. `below` is that of the follower's `Route`."""
+    """The status of the named member, for all that are below a receiver. `below` is that of the receiver's `Route`."""
 
     member: str
     status: Status
@@ -252,9 +252,9 @@ PUBLISH = Kind[Publish, None]("journal.publish")
 DELIVERY = Kind[Delivery, None]("journal.delivery")  # also sent by relays
 RELAYED_STATUS = Kind[RelayedStatus, None]("journal.relayed_status")  # the same
 
-# Answered by followers (`journal.remote.relays`), with whether the connection to the relay stands.
+# Answered by receivers (`journal.remote.relays`), with whether the connection to the relay stands.
 ATTACH = Kind[Peer, bool]("journal.attach")  # from the member, which names a relay
-ADOPT = Kind[int, bool]("journal.adopt")  # from a follower to that relay, with the follower's port
+ADOPT = Kind[int, bool]("journal.adopt")  # from a receiver to that relay, with the receiver's port
 
 # Answered by `journal.remote.log_server`.
 FIND = Kind[Find, Answer[EventPlace]]("log.find")

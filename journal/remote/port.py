@@ -112,7 +112,7 @@ class MemberPort:
         self.feed.heard(channel)
         if waits or now - self._probed_at > _PROBE_SECONDS:
             self._probed_at = now
-            self._ask_quorum(probed, for_client=bool(self.feed.followers))
+            self._ask_quorum(probed, for_client=bool(self.feed.receivers))
         if not waits:
             reply(status := self._status())
             self.feed.trees.announce(channel, self._endpoint.name, status)
@@ -125,7 +125,7 @@ class MemberPort:
             self._lifetime.draining,
             replica.leader_name,
             *replica.frontier,
-            self._closed_us() if self.feed.followers else 0,
+            self._closed_us() if self.feed.receivers else 0,
             replica.events.first_position,
             [
                 (each.peer, transport.region if each.name == replica.name else transport.region_of(each.name))

@@ -1,23 +1,23 @@
-"""Relays: followers that pass each batch on to others, so that the member sends it only a bounded number of times.
+"""Relays: receivers that pass each batch on to others, so that the member sends it only a bounded number of times.
 
     member ──▶ g1 ──▶ g3 ──▶ g7          one tree for each region and each kind of interest
-        │       └───▶ g4                 at most `FANOUT` followers below the member, and below each relay
+        │       └───▶ g4                 at most `FANOUT` receivers below the member, and below each relay
         └────▶ s1 ──▶ s3
 
 The member alone knows the trees (`RelayTrees`), and divides the events (`journal.remote.shares`). A `Delivery` carries
 the route and the shares of a whole subtree. A relay (`RelayLinks`) therefore decodes no event and keeps nothing but its
 connections, and it can lose or delay a batch, but not change one.
 
-A follower starts directly below the member, and is moved only after it has connected to its relay. Its proposals, and
+A receiver starts directly below the member, and is moved only after it has connected to its relay. Its proposals, and
 the messages about large transactions, still use its own channel to the member. The member's replies name its frontier,
-so the follower notices a relay that is late, and returns to the member (`journal.remote.follower`). So does everything
+so the receiver notices a relay that is late, and returns to the member (`journal.remote.receiver`). So does everything
 below that relay.
 
-The status that the top of a subtree asks for is passed down along the same routes. While a follower receives it, it
+The status that the top of a subtree asks for is passed down along the same routes. While a receiver receives it, it
 rarely asks the members for theirs (`journal.remote.links`), and sends its barriers to its relay, which combines them
 with its own (`journal.remote.client`).
 
-Hot path: `deliver` runs once per batch for each follower. Measured by tests/journal/remote/bench_feed.py.
+Hot path: `deliver` runs once per batch for each receiver. Measured by tests/journal/remote/bench_feed.py.
 """
 
 from __future__ import annotations
@@ -49,16 +49,16 @@ from journal.remote.shares import COMMON, Divider, HotKeys, Interest
 from journal.runtime.lifecycle import Lifetime
 
 FANOUT = 8
-"""How many followers of one tree the member feeds itself, and how many each relay does."""
+"""How many receivers of one tree the member feeds itself, and how many each relay does."""
 
 UNSENT_BYTES_MAX = 8 << 20
-"""A follower with this much unsent data receives no more events until it asks for them."""
+"""A receiver with this much unsent data receives no more events until it asks for them."""
 
 DIRECT_SECONDS = 10.0
-"""For this long after a relay was late or unreachable, it and the follower that said so get no new place."""
+"""For this long after a relay was late or unreachable, it and the receiver that said so get no new place."""
 
 RESPONSIVE_SECONDS = 0.75
-"""A follower asks for the member's status several times within this period, unless it is stalled or has a relay."""
+"""A receiver asks for the member's status several times within this period, unless it is stalled or has a relay."""
 
 BARRIER_SECONDS_MAX = 0.25
 """How long a relay may take to confirm a barrier. This includes the member's round trip to the leader's region."""
@@ -71,7 +71,7 @@ logger = logging.getLogger(__name__)
 
 
 def deliver(channel: Channel, route: Route, after: int, shares: dict[int, Raw]) -> bool:
-    """Send a follower the shares of its subtree. Return False instead if it does not read its messages."""
+    """Send a receiver the shares of its subtree. Return False instead if it does not read its messages."""
     if channel.unsent_bytes > UNSENT_BYTES_MAX:
         return False
     wanted = {share: shares[share] for share in shares.keys() & route.shares}
@@ -80,12 +80,12 @@ def deliver(channel: Channel, route: Route, after: int, shares: dict[int, Raw]) 
 
 
 class _Place:
-    """A follower in its tree.
+    """A receiver in its tree.
 
     Attributes:
         address: Where others reach it, or None if it neither is nor uses a relay.
-        relay: The follower below which it is, or to which it is still connecting.
-        direct_until: The event loop time until which it is not moved, and no follower is moved below it.
+        relay: The receiver below which it is, or to which it is still connecting.
+        direct_until: The event loop time until which it is not moved, and no receiver is moved below it.
     """
 
     def __init__(self, channel: Channel, interest: Interest, address: Peer | None) -> None:
@@ -99,10 +99,10 @@ class _Place:
 
 
 class RelayTrees:
-    """The followers of one member that accept deliveries, and the way on which each receives them.
+    """The receivers of one member that accept deliveries, and the way on which each receives them.
 
     Attributes:
-        places: The followers. One that reads pages again keeps its place, so that those below it notice nothing.
+        places: The receivers. One that reads pages again keeps its place, so that those below it notice nothing.
         direct: Those of them that the member feeds itself.
     """
 
@@ -115,7 +115,7 @@ class RelayTrees:
         self.direct: dict[_Place, None] = {}
 
     def add(self, channel: Channel, interest: Interest, address: Peer | None) -> None:
-        """Include a follower in the deliveries from the next batch on, or change its interest."""
+        """Include a receiver in the deliveries from the next batch on, or change its interest."""
         new, known = _Place(channel, interest, address), self.places.get(channel)
         if known is not None and known.tree == new.tree:
             known.interest = interest
@@ -125,13 +125,13 @@ class RelayTrees:
         self._plan = None
 
     def remove(self, channel: Channel) -> None:
-        """Stop the deliveries to a follower. The member feeds those below it until they have new places."""
+        """Stop the deliveries to a receiver. The member feeds those below it until they have new places."""
         if (place := self.places.pop(channel, None)) is not None:
             self._dissolve(place)
             del self.direct[place]
 
     def check_relay(self, channel: Channel, name: str) -> None:
-        """Take a follower back unless it still listens to its relay. `name` is that of the one that it uses, or ""."""
+        """Take a receiver back unless it still listens to its relay. `name` is that of the one that it uses, or ""."""
         place = self.places.get(channel)
         if place is not None and place not in self.direct and (relay := place.relay) and relay.channel.name != name:
             logger.info("%s does not get the feed from %s in time", channel.name, relay.channel.name)
@@ -139,7 +139,7 @@ class RelayTrees:
             self._dissolve(relay)
 
     def _dissolve(self, place: _Place) -> None:
-        """Make the member feed a follower and all that are below it."""
+        """Make the member feed a receiver and all that are below it."""
         for each in [*place.below]:
             self._dissolve(each)
         if place.relay is not None:
@@ -147,7 +147,7 @@ class RelayTrees:
         place.relay, self.direct[place], self._plan = None, None, None
 
     def heard(self, channel: Channel) -> None:
-        """Record that a follower is responsive, and name a relay to it if the member feeds too many."""
+        """Record that a receiver is responsive, and name a relay to it if the member feeds too many."""
         if (place := self.places.get(channel)) is None:
             return
         place.heard_at = self._loop.time()
@@ -158,7 +158,7 @@ class RelayTrees:
             channel.request(ATTACH, relay.address, partial(self._on_attached, place, relay))
 
     def announce(self, channel: Channel, member: str, status: Status) -> None:
-        """Send a status down a follower's subtree, if it has one and the member feeds it."""
+        """Send a status down a receiver's subtree, if it has one and the member feeds it."""
         if (place := self.places.get(channel)) is not None and place.below and place in self.direct:
             channel.send(RELAYED_STATUS, RelayedStatus(member, status, dict(self.plan()[1])[channel].below))
 
@@ -168,7 +168,7 @@ class RelayTrees:
         return place.address is not None and place.direct_until <= now and not is_stalled
 
     def _vacancy(self, place: _Place) -> _Place | None:
-        """Return the highest relay with room for a follower, or None if the member is to feed it."""
+        """Return the highest relay with room for a receiver, or None if the member is to feed it."""
         roots = [each for each in self.direct if each.tree == place.tree and not each.relay]
         relays = [each for each in roots if each.below]
         others = (each for each in roots if not each.below and self._is_fit(each))
@@ -191,9 +191,9 @@ class RelayTrees:
             self._dissolve(place)
 
     def plan(self) -> tuple[Divider, list[tuple[Channel, Route]]]:
-        """Return a divider for the interests of all followers, and the routes of those that the member feeds.
+        """Return a divider for the interests of all receivers, and the routes of those that the member feeds.
 
-        A follower takes the absence of its share for the absence of writes, so the two must be used together.
+        A receiver takes the absence of its share for the absence of writes, so the two must be used together.
         """
         if self._plan is None:
             interests = {each.interest.share: each.interest for each in self.places.values()}
@@ -211,14 +211,14 @@ class RelayTrees:
 
 
 class RelayLinks:
-    """A follower's channels to its relay and to the followers that it feeds.
+    """A receiver's channels to its relay and to the receivers that it feeds.
 
     Args:
         on_lost: Called when the channel to the relay has ended.
 
     Attributes:
         relay: The channel to the last relay that the member has named. The member may feed this node itself again.
-        address: Where other followers reach this one, or None if it neither is nor uses a relay.
+        address: Where other receivers reach this one, or None if it neither is nor uses a relay.
     """
 
     def __init__(self, endpoint: Endpoint, lifetime: Lifetime, on_lost: Callable[[], None]) -> None:
@@ -234,7 +234,7 @@ class RelayLinks:
         endpoint.serve(ADOPT, self._on_adopt)
 
     def forward(self, delivery: Delivery) -> None:
-        """Pass a delivery on immediately. A follower that is gone or does not read must ask the member for it."""
+        """Pass a delivery on immediately. A receiver that is gone or does not read must ask the member for it."""
         for route in _decode_routes(delivery.below):
             channel = self._below.get((route.name, route.port))
             if channel is not None and deliver(channel, route, delivery.after, delivery.shares):
@@ -253,7 +253,7 @@ class RelayLinks:
             channel.close()
 
     def close(self) -> None:
-        """Close all channels, so that the followers below do not wait for this node."""
+        """Close all channels, so that the receivers below do not wait for this node."""
         if self._attaching is not None:
             self._attaching.cancel()
         self.detach()

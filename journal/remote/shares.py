@@ -1,18 +1,18 @@
-"""Shares: the part of the feed that a follower needs, and how a member divides its events into them.
+"""Shares: the part of the feed that a receiver needs, and how a member divides its events into them.
 
-| follower                       | interest           | receives                                                      |
+| receiver                       | interest           | receives                                                      |
 | ------------------------------ | ------------------ | ------------------------------------------------------------- |
 | storage node                   | its key ranges     | the writes in them; events without any are left out           |
 | gateway                        | no values          | every key; of the values, only the short and the hot ones     |
 | gateway with a change stream   | everything         | every write                                                   |
 
-Every follower receives all writes to system keys, and the last event of each batch, which moves its frontier.
+Every receiver receives all writes to system keys, and the last event of each batch, which moves its frontier.
 
-A share is named by a digest of its interest. Followers with the same interest therefore cost one encoding, and a
-follower can tell from the name alone whether a share is complete for it, whichever way it has arrived.
+A share is named by a digest of its interest. Receivers with the same interest therefore cost one encoding, and a
+receiver can tell from the name alone whether a share is complete for it, whichever way it has arrived.
 
 Hot path: `Divider.divide` runs once per batch. Its work depends on the number of writes and their replicas, and not on
-the number of followers. Measured by tests/journal/remote/bench_feed.py.
+the number of receivers. Measured by tests/journal/remote/bench_feed.py.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ HOT_BYTES_MAX = 4 << 10
 longer value than `SHORT_BYTES_MAX`. Some gateway will probably read it for the next write."""
 
 COMMON = 0
-"""The name of the share that every follower with ranges receives in addition to its own."""
+"""The name of the share that every receiver with ranges receives in addition to its own."""
 
 _FRAGMENTS_KEPT = 8
 _DERIVE = int(WriteKind.DERIVE)
@@ -66,7 +66,7 @@ def _merged(ranges: KeyRanges) -> tuple[tuple[bytes, bytes], ...]:
 
 
 class Interest(msgspec.Struct, array_like=True, frozen=True, dict=True):
-    """What a follower needs of the writes to tables.
+    """What a receiver needs of the writes to tables.
 
     Attributes:
         ranges: The keys, or None for all.
@@ -98,7 +98,7 @@ KEYS = Interest(None, has_values=False)
 
 
 def events_in(shares: dict[int, Raw], interest: Interest) -> list[Event]:
-    """Return a follower's events from the shares that `Divider.divide` has made for its interest, among others."""
+    """Return a receiver's events from the shares that `Divider.divide` has made for its interest, among others."""
     if interest.ranges is None:
         return decode_events(shares[interest.share])
     events = decode_events(shares[COMMON])
@@ -199,7 +199,7 @@ class Divider:
     def fragment(self, index: int, load: Callable[[int], bytes], share: int) -> bytes:
         """Return the same for the encoded writes of the fragment at a Raft index, which `load` reads.
 
-        The followers ask for a fragment at about the same time, so the shares of the last few are kept.
+        The receivers ask for a fragment at about the same time, so the shares of the last few are kept.
         """
         if self.interests[share].ranges is None:
             return load(index)

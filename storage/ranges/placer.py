@@ -35,8 +35,8 @@ from storage.ranges.range_map import (
     NODE_PREFIX,
     RANGE_PREFIX,
     KeyRange,
-    MapFollower,
     RangeMap,
+    RangeMapCache,
     StorageNodeRecord,
     range_name,
 )
@@ -101,7 +101,7 @@ class Placer:
         self._next_transaction_id = next_transaction_id
         self._leads = leads
         self._limits = limits
-        self._map = MapFollower(view).current
+        self._map = RangeMapCache(view).current
         self._history = LoadHistory()
         self._waiting_replies: list[Reply] = []
         self._answering: asyncio.Task[None] | None = None

@@ -245,7 +245,7 @@ class RangeMap:
         return [each for each in self.ranges[first : bisect_right(self._lows, high)] if each.low < high]
 
 
-class MapFollower:
+class RangeMapCache:
     """Keeps the range map of a storage view in memory, because reading it takes about 2 µs a range."""
 
     def __init__(self, view: StorageView) -> None:

@@ -41,7 +41,7 @@ from journal.event import Event, Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
 from journal.remote.client import EventsUnavailable, JournalClient
-from journal.remote.follower import Follower
+from journal.remote.receiver import FeedReceiver
 from journal.remote.relays import RelayLinks
 from journal.remote.shares import WITHHELD, Divider
 from storage.comparison import apply_all, differing_versions, miscounts
@@ -63,8 +63,8 @@ REGION = "north"
 LIMITS: dict[str, tuple[float, ...]] = {
     "deploy.server.data.retention.CHECK_SECONDS": (0.5,),
     "journal.remote.feed_server.PAGE_BYTES": (1 << 10, 256 << 10),
-    "journal.remote.follower.EARLY_MAX": (3, 512, 512),
-    "journal.remote.follower.NARROW_TICKS": (1, 5),
+    "journal.remote.receiver.EARLY_MAX": (3, 512, 512),
+    "journal.remote.receiver.NARROW_TICKS": (1, 5),
     "journal.remote.relays.DIRECT_SECONDS": (0.3, 1.0),
     "journal.remote.relays.FANOUT": (1, 1, 1, 2),
     "journal.remote.shares.HOT_KEYS_MAX": (2, 5000),
@@ -92,7 +92,7 @@ LIMITS: dict[str, tuple[float, ...]] = {
 FEED_COUNTS: dict[str, tuple[type, str, Callable[..., object]]] = {
     "batches relayed": (RelayLinks, "forward", lambda self, delivery: bytes(delivery.below) != encode([])),
     "batches relayed to gateways": (
-        Follower,
+        FeedReceiver,
         "_on_delivery",
         lambda self, channel, *_: channel is self.relays.relay and not self._has_rows,
     ),
@@ -102,15 +102,15 @@ FEED_COUNTS: dict[str, tuple[type, str, Callable[..., object]]] = {
         "ask_barrier",
         lambda self, *_: self._lifetime.loop.time() < self._direct_until,
     ),
-    "relays left": (Follower, "_leave_relay", lambda self: self.relays.relay),
+    "relays left": (FeedReceiver, "_leave_relay", lambda self: self.relays.relay),
     "large events that overtook a relay": (
-        Follower,
+        FeedReceiver,
         "_on_publish",
         lambda self, channel, message, _: self.relays.relay and message.last.position > self.frontier.position + 1,
     ),
-    "interests widened": (Follower, "_resume_later", lambda self, *seconds: seconds),
+    "interests widened": (FeedReceiver, "_resume_later", lambda self, *seconds: seconds),
     "events left out": (
-        Follower,
+        FeedReceiver,
         "_deliver",
         lambda self, events: events[-1].position - self.frontier.position > len(events),
     ),

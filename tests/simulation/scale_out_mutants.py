@@ -6,7 +6,7 @@
 4. COMMIT is answered when the gateway has the event, and reads name their snapshot.
 5. The journal removes only events that every range has on disk.
 6. A gateway can be killed at any time, and needs nothing from its disk.
-7. A follower receives every write that it needs, in order, whatever its interest was before and whichever relay it has.
+7. A receiver receives every write that it needs, in order, whatever its interest was before and whichever relay it has.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from deploy.server.data import retention
 from deploy.server.node.client import Client
 from journal.remote.client import JournalClient
 from journal.remote.commits import Commits
-from journal.remote.follower import Follower
 from journal.remote.messages import Confirmed
+from journal.remote.receiver import FeedReceiver
 from journal.remote.shares import WITHHELD
 from storage.before_images import RemoteBeforeImages
 from storage.encoding.bounds import SYSTEM_KEYS
@@ -51,7 +51,7 @@ GATEWAY_CRASHES = replace(SCALE_OUT, seconds=4.0, fault_pause_seconds=0.6, fault
 
 def _trust_row_locks(original: Function) -> Function:
     def propose(self: Any, proposal: Any, callback: Any) -> None:
-        original(self, msgspec.structs.replace(proposal, snapshot=self._follower.frontier.commit_ts), callback)
+        original(self, msgspec.structs.replace(proposal, snapshot=self._receiver.frontier.commit_ts), callback)
 
     return propose
 
@@ -219,7 +219,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "a gateway's locks stand in for the conflict check", Commits, "propose", _trust_row_locks
     ),
     "1_catch_up_gap": _mutant(
-        "a replica that catches up misses an event", Follower, "events", _catch_up_one_late, seed=3
+        "a replica that catches up misses an event", FeedReceiver, "events", _catch_up_one_late, seed=3
     ),
     "1_cache_late_reply": _mutant(
         "a reply is cached as current although its row has changed since",
@@ -298,12 +298,14 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         GATEWAY_CRASHES,
         seed=7,
     ),
-    "7_widen_lazily": _mutant("a new range is asked for only later", Follower, "_widen", _widen_lazily),
-    "7_skip_gaps": _mutant("what a relay has lost is skipped", Follower, "_on_delivery", _skip_gaps, LAGGING, seed=7),
+    "7_widen_lazily": _mutant("a new range is asked for only later", FeedReceiver, "_widen", _widen_lazily),
+    "7_skip_gaps": _mutant(
+        "what a relay has lost is skipped", FeedReceiver, "_on_delivery", _skip_gaps, LAGGING, seed=7
+    ),
     "7_withheld_is_deleted": _mutant(
         "a value that was not sent counts as a deletion", RemoteStore, "follow", _withheld_is_deleted
     ),
-    "cdc_keys_only": _mutant("a change stream begins without values", Follower, "observe", _observe_keys, seed=2),
+    "cdc_keys_only": _mutant("a change stream begins without values", FeedReceiver, "observe", _observe_keys, seed=2),
     "cdc_image_after": _mutant("a before-image is read after its event", RemoteBeforeImages, "get", _image_after),
     "cdc_slots_ignored": _mutant(
         "storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots, CALM, seed=3

@@ -47,7 +47,7 @@ from storage.base_snapshot import advance, discard, link_files, open_base, rebui
 from storage.encoding.bounds import ALL_KEYS
 from storage.erasure import erase_view, erased_us
 from storage.file_check import stored_frontier
-from storage.ranges.range_map import DURABLE_EVENTS_MIN, MapFollower, RangeMap
+from storage.ranges.range_map import DURABLE_EVENTS_MIN, RangeMap, RangeMapCache
 from storage.store import NEWEST
 from storage.view import StorageView
 
@@ -225,7 +225,7 @@ class Retention:
         self._log = replica.events
         self._keeper = replica.keeper
         self._view = view
-        self._map = None if view is None else MapFollower(view)
+        self._map = None if view is None else RangeMapCache(view)
         self._view_retention_us = view_retention_us
         self._slots_lsn = slots_lsn
         self.give_up_slots: Callable[[int], None] = lambda _: None

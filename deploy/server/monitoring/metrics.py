@@ -465,7 +465,7 @@ METRICS: tuple[Metric, ...] = (
     gauge(
         "boreal_followers",
         "Change stream (CDC) consumers on this node: HTTP streams and replication connections.",
-        _served(lambda services: len(services.backend.stream.followers) if services.backend.stream is not None else 0),
+        _served(lambda services: len(services.backend.stream.readers) if services.backend.stream is not None else 0),
         combine=add,
     ),
     counter(

@@ -31,7 +31,7 @@ from deploy.tools.importer.sessions import START_OVER, ImportFailure, Session, c
 
 BATCH_CHANGES_MAX = 20_000
 BATCH_SECONDS = 0.2
-"""How long a change waits for others once the follower has caught up. Before that, only full batches are written."""
+"""How long a change waits for others once the applier has caught up. Before that, only full batches are written."""
 IDLE_SAVE_SECONDS = 10.0
 """How often the position is stored while only other tables change, so that the source can discard its WAL."""
 KEYS_PER_DELETE = 2000
@@ -145,7 +145,7 @@ def _known(values: StreamedValues) -> Row:
     return row
 
 
-class Follower:
+class ChangeApplier:
     """Reads the stream from the stored position, and applies it in batches of about `batch_bytes`.
 
     Attributes:

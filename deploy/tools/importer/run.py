@@ -3,7 +3,7 @@
     check ─▶ schema ─▶ slot ─▶ copy ─▶ indexes ─▶ catch up ─▶ foreign keys ─▶ rehearsal ─▶ follow ─▶ cut-over ─▶ compare
 
 An exported snapshot does not outlive its process. Each table therefore has the LSN of the snapshot at which it was
-copied, and the follower skips the table's earlier changes. The tables agree once it has passed all those LSNs.
+copied, and the applier skips the table's earlier changes. The tables agree once it has passed all those LSNs.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import psycopg
 
 from deploy.tools.importer import large_objects, progress, source
 from deploy.tools.importer.check import RECOMPUTED, Severity, check
-from deploy.tools.importer.follow import FOREVER, Follower, RefusedValue
+from deploy.tools.importer.follow import FOREVER, ChangeApplier, RefusedValue
 from deploy.tools.importer.pgoutput import Stream
 from deploy.tools.importer.progress import Plan, Position, ProgressStore, Replaced
 from deploy.tools.importer.rows import checksum, delete_rows, disable_triggers, read_batches, write_batch
@@ -227,17 +227,17 @@ class _Attempt:
             self._build(stops_at="FK CONSTRAINT")
             session = self._stack.enter_context(closing(connect_source(self._options.source, for_replication=True)))
             stream = Stream(session, self._plan.name, source.publications(self._plan), lsn)
-            follower = Follower(stream, self._target, self._store, self._plan.tables, self._options.batch_bytes)
+            applier = ChangeApplier(stream, self._target, self._store, self._plan.tables, self._options.batch_bytes)
             if not self._store.progress.is_rehearsed:
-                self._rehearse(follower)
+                self._rehearse(applier)
                 started = time.monotonic()
             if not self._options.cuts_over:
-                self._follow(follower)
-            snapshot = self._cut_over(follower)
+                self._follow(applier)
+            snapshot = self._cut_over(applier)
         except RefusedValue as refused:
             self._check_schema()
             self._target.execute("ROLLBACK")
-            with self._store.transaction():  # a newer copy makes the follower skip the change
+            with self._store.transaction():  # a newer copy makes the applier skip the change
                 self._store.set_copied(refused.table, None)
             hint = f"Correct the row on the source, and run the command again, which copies the table again. {_STOPPED}"
             raise ImportFailure(str(refused), hint) from None
@@ -348,62 +348,62 @@ class _Attempt:
                 self._target.execute(steps[number].sql)
             self._store.save(steps=number + 1)
 
-    def _rehearse(self, follower: Follower) -> None:
+    def _rehearse(self, applier: ChangeApplier) -> None:
         """Catch up, and do everything that could make the cut-over fail, while the source is still in use."""
         self._say("Applying the changes since the copy.")
         with self._snapshot() as snapshot:
-            self._catch_up(follower, snapshot.lsn)
+            self._catch_up(applier, snapshot.lsn)
             self._copy_unpublished(snapshot)
             self._build()  # foreign keys hold only now that all tables are at one snapshot
             self._refresh_views()
             if self._options.compares:
                 self._compare(snapshot, [table for table in self._plan.tables if table.published is Published.ALL])
         self._store.save(is_rehearsed=True)
-        self._keep_up(follower)
+        self._keep_up(applier)
 
     def _source_lsn(self) -> int:
         return parse_lsn(value(self._source, "SELECT pg_current_wal_flush_lsn()"))
 
-    def _catch_up(self, follower: Follower, lsn: int) -> None:
-        while not follower.apply_until(lsn, seconds_max=STATUS_SECONDS):
-            self._say_lag(follower)
+    def _catch_up(self, applier: ChangeApplier, lsn: int) -> None:
+        while not applier.apply_until(lsn, seconds_max=STATUS_SECONDS):
+            self._say_lag(applier)
 
-    def _keep_up(self, follower: Follower) -> None:
+    def _keep_up(self, applier: ChangeApplier) -> None:
         """Apply changes until Boreal is at most `LAG_SECONDS_MAX` behind the source."""
         while True:
             started = time.monotonic()
-            self._catch_up(follower, self._source_lsn())
+            self._catch_up(applier, self._source_lsn())
             if time.monotonic() - started <= LAG_SECONDS_MAX:
                 return
 
-    def _say_lag(self, follower: Follower) -> None:
-        lag_bytes = max(0, self._source_lsn() - follower.lsn)
-        self._say(f"Applied {follower.applied:,} changes; {lag_bytes / 1000:,.0f} kB of WAL behind the source.")
+    def _say_lag(self, applier: ChangeApplier) -> None:
+        lag_bytes = max(0, self._source_lsn() - applier.lsn)
+        self._say(f"Applied {applier.applied:,} changes; {lag_bytes / 1000:,.0f} kB of WAL behind the source.")
 
-    def _follow(self, follower: Follower) -> None:
+    def _follow(self, applier: ChangeApplier) -> None:
         """Apply changes until an exception ends the attempt."""
-        self._keep_up(follower)
+        self._keep_up(applier)
         self._say("Ready for the cut-over. Stop the application's writes, and run the command again with --cut-over.")
         while True:
             for _ in range(int(SCHEMA_CHECK_SECONDS / STATUS_SECONDS)):
-                applied = follower.applied
-                follower.apply_until(FOREVER, seconds_max=STATUS_SECONDS)
-                if follower.applied > applied:
-                    self._say_lag(follower)
+                applied = applier.applied
+                applier.apply_until(FOREVER, seconds_max=STATUS_SECONDS)
+                if applier.applied > applied:
+                    self._say_lag(applier)
             self._check_schema()
 
-    def _cut_over(self, follower: Follower) -> Snapshot:
+    def _cut_over(self, applier: ChangeApplier) -> Snapshot:
         """Make Boreal equal to the source, which must be idle. Return a snapshot of the source with the same rows."""
         self._check_schema()
         with self._snapshot() as snapshot:
-            self._catch_up(follower, snapshot.lsn)
+            self._catch_up(applier, snapshot.lsn)
             self._copy_unpublished(snapshot)
         self._set_sequences()
         self._refresh_views()
-        applied = follower.applied
+        applied = applier.applied
         final = self._stack.enter_context(self._snapshot())
-        self._catch_up(follower, final.lsn)
-        if follower.applied > applied:
+        self._catch_up(applier, final.lsn)
+        if applier.applied > applied:
             hint = f"Stop all writes to the source, and run the command again. {_STOPPED}"
             raise ImportFailure("the source was written to during the cut-over", hint)
         with self._store.transaction():

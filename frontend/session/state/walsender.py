@@ -83,7 +83,7 @@ class WalSender:
             newest=lambda: context.block.newest.catalog,
             permission=Permission(tail.view, slot.database, lambda: context.session_role_oid),
         )
-        self._follower: ChangeReader | None = None
+        self._change_reader: ChangeReader | None = None
         self._start = start
         self.sent_lsn = self.written_lsn = self.flushed_lsn = self.replayed_lsn = slot.confirmed_lsn
         self.write_lag, self.flush_lag, self.replay_lag = Lag(), Lag(), Lag()
@@ -107,12 +107,12 @@ class WalSender:
     @property
     def is_at_end(self) -> bool:
         """Return whether the sender had caught up with the journal at its last read."""
-        return self._follower is not None and self._follower.is_at_end
+        return self._change_reader is not None and self._change_reader.is_at_end
 
     @property
     def held_bytes(self) -> int:
         """Estimate the memory of the decoded changes that are being sent."""
-        return 0 if self._follower is None else self._follower.held_bytes
+        return 0 if self._change_reader is None else self._change_reader.held_bytes
 
     # ── calls from the session ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -128,9 +128,9 @@ class WalSender:
         """Stop streaming and cancel the periodic checks."""
         self._task.cancel()
         self._timer.cancel()
-        if self._follower is not None:
-            self._follower.close()
-            self._follower = None
+        if self._change_reader is not None:
+            self._change_reader.close()
+            self._change_reader = None
 
     def release(self, done: Done) -> None:
         """Release the slot, saving the LSN that the client has confirmed as flushed."""
@@ -185,7 +185,7 @@ class WalSender:
 
     async def _stream(self) -> None:
         position = await waiting.call(position_at_lsn, self._tail.log, self._start)
-        self._follower = follower = self._tail.follow(position, self.slot.database)
+        self._change_reader = change_reader = self._tail.follow(position, self.slot.database)
         left: list[Part] = []
         while True:
             if self._needs_keepalive:
@@ -195,39 +195,41 @@ class WalSender:
             if left:
                 await asyncio.sleep(0)
             else:
-                await self._catch_up(follower)
-                left = list(reversed(await follower.next(PROGRESS_SECONDS)))
+                await self._catch_up(change_reader)
+                left = list(reversed(await change_reader.next(PROGRESS_SECONDS)))
             if self._services.view.catalogs is not self._checked_catalogs:
                 self._require_login()
-            await waiting.call(self._send_some, follower, left)  # The watchdog can preempt such a call.
-            if left and self._lacks_images(follower, left[-1]):
-                follower.close()
-                self._follower = follower = self._tail.follow(left[-1].position, self.slot.database, before_images=True)
+            await waiting.call(self._send_some, change_reader, left)  # The watchdog can preempt such a call.
+            if left and self._lacks_images(change_reader, left[-1]):
+                change_reader.close()
+                self._change_reader = change_reader = self._tail.follow(
+                    left[-1].position, self.slot.database, before_images=True
+                )
                 left = []
             now = time.monotonic()
             for lag in (self.write_lag, self.flush_lag, self.replay_lag):
                 lag.sent(self.sent_lsn, now)
 
-    def _send_some(self, follower: ChangeReader, left: list[Part]) -> None:
+    def _send_some(self, change_reader: ChangeReader, left: list[Part]) -> None:
         """Pop, encode and send parts, up to `SENT_BYTES`. Their output can be thousands of times their stored size."""
         size = 0
-        while left and size <= SENT_BYTES and not self._lacks_images(follower, left[-1]):
+        while left and size <= SENT_BYTES and not self._lacks_images(change_reader, left[-1]):
             data = self._encode(part := left.pop())
-            if self._follower is None:  # `stop` was called while the encoder was suspended.
+            if self._change_reader is None:  # `stop` was called while the encoder was suspended.
                 return
             self._send(part, data)
             size += len(data)
 
-    async def _catch_up(self, follower: ChangeReader) -> None:
+    async def _catch_up(self, change_reader: ChangeReader) -> None:
         """Send the backlog from a forked worker, on another core, if the client is far behind."""
         workers, send = self._services.workers, self._connection.send
 
         def encode(part: Part) -> bytes | None:
-            return None if self._lacks_images(follower, part) else self._encode(part)
+            return None if self._lacks_images(change_reader, part) else self._encode(part)
 
         self._is_catching_up = True
         try:
-            passed = await send_backlog(workers, self._tail, follower, self.sent_lsn, encode, send)
+            passed = await send_backlog(workers, self._tail, change_reader, self.sent_lsn, encode, send)
         finally:
             self._is_catching_up = False
         if passed is not None:
@@ -239,9 +241,9 @@ class WalSender:
             self._counters.byte_count += passed.byte_count
             self._counters.transaction_count += passed.transactions
 
-    def _lacks_images(self, follower: ChangeReader, part: Part) -> bool:
+    def _lacks_images(self, change_reader: ChangeReader, part: Part) -> bool:
         """Check whether the output needs before-images from this transaction on, which the reader does not supply."""
-        return not part.number and not follower.before_images and self._output.compares_rows(part.catalog)
+        return not part.number and not change_reader.before_images and self._output.compares_rows(part.catalog)
 
     def _encode(self, part: Part) -> bytes:
         """Encode part of a transaction, or return b"" if it committed before the requested start LSN."""

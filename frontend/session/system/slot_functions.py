@@ -188,10 +188,10 @@ class SlotFunctions:
         reached, is_silent, used = slot.confirmed_lsn, True, 0
         last = await waiting.call(position_at_lsn, tail.log, end) - 1
         first = await waiting.call(position_at_lsn, tail.log, slot.confirmed_lsn)
-        follower = tail.follow(first, slot.database, before_images=True)
+        change_reader = tail.follow(first, slot.database, before_images=True)
         try:
-            while follower.position <= last:
-                for part in await follower.next(POLL_SECONDS):
+            while change_reader.position <= last:
+                for part in await change_reader.next(POLL_SECONDS):
                     if part.position > last or (
                         not part.number and upto_lsn is not None and part.commit_lsn >= upto_lsn
                     ):
@@ -210,7 +210,7 @@ class SlotFunctions:
                     if count_max and len(rows) >= count_max:
                         return rows, reached
         finally:
-            follower.close()
+            change_reader.close()
         return rows, slot.confirmed_lsn if is_silent else reached
 
     @_at_node

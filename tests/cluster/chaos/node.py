@@ -1,4 +1,4 @@
-"""A node whose followers use relays even in a small cluster, and that logs its first use of each of `SHORTCUTS`.
+"""A node whose receivers use relays even in a small cluster, and that logs its first use of each of `SHORTCUTS`.
 
 Unlike a metric, the log survives when the node is killed.
 """

@@ -1,9 +1,9 @@
-"""Benchmark of the feed with many followers. Run `python -m tests.journal.remote.bench_feed [FOLLOWERS ...]`.
+"""Benchmark of the feed with many receivers. Run `python -m tests.journal.remote.bench_feed [RECEIVERS ...]`.
 
-The first table gives the cost of each step in one process, without sockets, in batches of 100. Half of the followers
+The first table gives the cost of each step in one process, without sockets, in batches of 100. Half of the receivers
 are storage nodes, and each key has two replicas. The second table comes from one member in a process of its own, with
-all followers in this process: the member's CPU time and output for dividing and sending each batch; its status requests
-and CPU time in each second in which the followers are idle, with the keep-alive frames; and its requests and CPU time
+all receivers in this process: the member's CPU time and output for dividing and sending each batch; its status requests
+and CPU time in each second in which the receivers are idle, with the keep-alive frames; and its requests and CPU time
 when every gateway needs one read barrier. Transactions are those of `bench_port`, and there is no TLS.
 """
 
@@ -26,7 +26,7 @@ from journal.callbacks import result_of
 from journal.channel import Endpoint, Kind
 from journal.configuration import Peer
 from journal.event import Event
-from journal.remote import follower, links, messages, relays
+from journal.remote import links, messages, receiver, relays
 from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
 from journal.remote.shares import COMMON, EVERYTHING, KEYS, Divider, HotKeys, Interest, events_in
@@ -37,7 +37,7 @@ from tests.journal.bench_commit import proposal_of
 
 
 class Use(NamedTuple):
-    """A member's CPU time in all and for the feed, the feed's size, its direct followers, and their requests."""
+    """A member's CPU time in all and for the feed, the feed's size, its direct receivers, and their requests."""
 
     seconds: float
     feed_seconds: float
@@ -51,7 +51,7 @@ class Use(NamedTuple):
 USE = Kind[int, Use]("use")
 
 BATCHES = 200
-TICK_SECONDS = 2.0  # unless it is idle, this process cannot keep up with the ticks of a thousand followers
+TICK_SECONDS = 2.0  # unless it is idle, this process cannot keep up with the ticks of a thousand receivers
 IDLE_TICK_SECONDS, IDLE_SECONDS = links.TICK_SECONDS, 10
 
 
@@ -80,8 +80,8 @@ def steps(sizes: list[int]) -> None:
     events = [Event(n, n, p.txid, p.provenance, [], [], 0, False, [], False, p.writes) for n, p in enumerate(made, 1)]
     batches = [events[start : start + 100] for start in range(0, len(events), 100)]
     tune_garbage_collection()
-    print("per transaction                     member µs   follower µs   follower bytes")
-    cases = {"a follower of everything": [EVERYTHING], "a gateway": [KEYS]}
+    print("per transaction                     member µs   receiver µs   receiver bytes")
+    cases = {"a receiver of everything": [EVERYTHING], "a gateway": [KEYS]}
     cases |= {
         f"one of {size // 2} storage nodes": [interest_of(n, size // 2) for n in range(size // 2)] for size in sizes
     }
@@ -89,11 +89,11 @@ def steps(sizes: list[int]) -> None:
         named, own = {each.share: each for each in interests}, interests[0]
         member_us = cost_us(Divider(named, HotKeys()).divide, batches)
         divided = [*map(Divider(named, HotKeys()).divide, batches)]
-        follower_us = cost_us(partial(events_in, interest=own), divided)
+        receiver_us = cost_us(partial(events_in, interest=own), divided)
         if own.ranges is None:
-            follower_us += cost_us(Adjudicator().restore, [events_in(each, own) for each in divided])
+            receiver_us += cost_us(Adjudicator().restore, [events_in(each, own) for each in divided])
         size = sum(len(each.get(share, b"")) for each in divided for share in (COMMON, own.share)) / len(events)
-        print(f"{name:35} {member_us:9.2f} {follower_us:13.2f} {size:16.1f}")
+        print(f"{name:35} {member_us:9.2f} {receiver_us:13.2f} {size:16.1f}")
 
 
 async def member(directory: str, port: int) -> None:
@@ -185,9 +185,9 @@ async def measure(peer: Peer, size: int, *, is_relayed: bool) -> str:
 
 
 async def main(sizes: list[int]) -> None:
-    links.TICK_SECONDS, follower.RELAY_SECONDS, relays._ATTACH_SECONDS_MAX = TICK_SECONDS, 60, 60
+    links.TICK_SECONDS, receiver.RELAY_SECONDS, relays._ATTACH_SECONDS_MAX = TICK_SECONDS, 60, 60
     links.SILENT_TICKS, relays.BARRIER_SECONDS_MAX = 300, 60
-    print("followers relays  idle: requests/s, ms/s  barriers: requests, ms     batch of 1: µs, kB   of 100: µs, kB")
+    print("receivers relays  idle: requests/s, ms/s  barriers: requests, ms     batch of 1: µs, kB   of 100: µs, kB")
     for size, is_relayed in [(size, is_relayed) for size in sizes for is_relayed in (False, True)]:
         with tempfile.TemporaryDirectory() as directory:
             (port,) = free_ports(1)

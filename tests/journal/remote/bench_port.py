@@ -2,7 +2,7 @@
 
 Three members run as processes, each with a storage view of the system keys. This process is their clients. One of them
 submits 1 to 1,000 proposals at a time and waits for the verdicts; the proposals resemble pgbench's simple update. The
-table gives the CPU time of each process in µs per transaction, including fsync but without TLS. "per follower" is the
+table gives the CPU time of each process in µs per transaction, including fsync but without TLS. "per receiver" is the
 increase at the serving member for each further client that follows the feed.
 
 `--profile` prints the leader's profile at batches of 100 instead. `--large` commits a million rows, with one member, a
@@ -41,7 +41,7 @@ PROFILE = Kind[bool, bool]("profile")
 
 NAMES = ("leader", "serving", "third")
 SECONDS = 2.0
-FURTHER_FOLLOWERS = 8
+FURTHER_RECEIVERS = 8
 
 
 async def member(name: str, directory: str, peers: list[Peer]) -> None:
@@ -122,13 +122,13 @@ async def drive(peers: list[Peer]) -> None:
         await load.channels[0].call(PROFILE, False)
         print(load.number, "transactions")
         return
-    print("batch  per second   leader  serving    third  gateway  per follower  leader if it serves")
+    print("batch  per second   leader  serving    third  gateway  per receiver  leader if it serves")
     for batch in (1, 10, 100, 1000):
         first, began = load.number, time.monotonic()
         alone = await load.measure(near, batch)
         rate = (load.number - first) / (time.monotonic() - began)
-        further = [await load.client("serving") for _ in range(FURTHER_FOLLOWERS)]
-        each = ((await load.measure(near, batch))[1] - alone[1]) / FURTHER_FOLLOWERS
+        further = [await load.client("serving") for _ in range(FURTHER_RECEIVERS)]
+        each = ((await load.measure(near, batch))[1] - alone[1]) / FURTHER_RECEIVERS
         for client in further:
             await client.stop()
         direct = await load.client("leader")

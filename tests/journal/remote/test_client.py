@@ -100,7 +100,7 @@ class Recorder(View):
 async def following(
     cluster: PortCluster, region: str = "", *, early: bool = False, is_gateway: bool = False
 ) -> tuple[JournalClient, Recorder]:
-    """Return a client that follows the journal from its beginning, and has been made a follower by its member."""
+    """Return a client that follows the journal from its beginning, and has been made a receiver by its member."""
     client, view = await cluster.client(region=region, predicts=is_gateway), Recorder()
     client.subscribe(view, 0, view if early else None, rows=not is_gateway)
     await until(lambda: is_live(client) and (not region or client.channel and client.channel.region == region))
@@ -119,7 +119,7 @@ def delay(cluster: PortCluster, kind: Kind[Any, Any]) -> None:
 
 
 def is_live(client: JournalClient) -> bool:
-    return client.channel is not None and client._follower._live is client.channel
+    return client.channel is not None and client._receiver._live is client.channel
 
 
 # ---- one member -----------------------------------------------------------------------------------------------------
@@ -256,16 +256,16 @@ def test_removed_events_come_from_another_member_or_stop_the_client() -> None:
     with_ports(work, members=3, regions=REGIONS, event_segment_bytes=32 << 10)
 
 
-def test_a_follower_that_does_not_read_costs_bounded_memory_and_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_receiver_that_does_not_read_costs_bounded_memory_and_catches_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relays, "UNSENT_BYTES_MAX", 1 << 20)
 
     async def work(cluster: PortCluster) -> None:
         client, view = await following(cluster)
         replica, feed = cluster.replicas[0], cluster.member_ports[0].feed
-        (channel,) = feed.followers
+        (channel,) = feed.receivers
         cluster.mute(client, 0)
         txids = count(1)
-        while feed.followers:
+        while feed.receivers:
             assert (await replica.submit(put(txid := next(txids), 0, b"%d" % txid, value=bytes(200_000)))).committed
             assert channel.unsent_bytes < 2 << 20
         last = await cluster.commit(next(txids))
@@ -329,7 +329,7 @@ def test_past_events_join_the_live_feed_without_a_gap_under_load() -> None:
             found += events
             await asyncio.sleep(0)
         assert found == view.events[3:]
-        assert not client._follower._part
+        assert not client._receiver._part
         writer.cancel()
 
     with_ports(work, **TINY)
@@ -488,7 +488,7 @@ def test_a_few_lacking_fragments_come_with_the_commit(lacking: int, is_pushed: b
     async def work(cluster: PortCluster) -> None:
         storage, view = await following(cluster, early=True)
         replica, feed = cluster.replicas[0], cluster.member_ports[0].feed
-        await until(lambda: all(each.wants_fragment for each in feed.followers.values()))
+        await until(lambda: all(each.wants_fragment for each in feed.receivers.values()))
         view.is_behind = True  # it takes one more fragment
         large = replica.begin_large(1, 0)
         await large.add(rows(0))

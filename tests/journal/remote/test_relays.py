@@ -1,6 +1,6 @@
-"""Tests that the member feeds few followers itself, and that a relay that fails costs the others nothing but a delay.
+"""Tests that the member feeds few receivers itself, and that a relay that fails costs the others nothing but a delay.
 
-Seven followers form one tree with a fan-out of two, over loopback. The expected events come from the member's log.
+Seven receivers form one tree with a fan-out of two, over loopback. The expected events come from the member's log.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import pytest
 from journal.channel import Channel, Reply
 from journal.configuration import Peer
 from journal.event import Outcome, Proposal, Verdict
-from journal.remote import follower, links, messages, relays
+from journal.remote import links, messages, receiver, relays
 from journal.remote.client import JournalClient
 from loadtest.target import free_ports
 from tests.journal.cluster import put
@@ -24,18 +24,18 @@ from tests.journal.remote.test_client import TINY, Recorder, barrier, logged, ro
 
 @pytest.fixture(autouse=True)
 def _small(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make a deep tree of few followers, in which no relay is late merely because the machine is slow."""
+    """Make a deep tree of few receivers, in which no relay is late merely because the machine is slow."""
     monkeypatch.setattr(links, "TICK_SECONDS", 0.05)
     monkeypatch.setattr(links, "SILENT_TICKS", 10_000)
     monkeypatch.setattr(relays, "FANOUT", 2)
     monkeypatch.setattr(relays, "DIRECT_SECONDS", 0.2)
     monkeypatch.setattr(relays, "RESPONSIVE_SECONDS", 600)
-    monkeypatch.setattr(follower, "RELAY_SECONDS", 600)
+    monkeypatch.setattr(receiver, "RELAY_SECONDS", 600)
     monkeypatch.setattr(relays, "BARRIER_SECONDS_MAX", 600)
 
 
 class Tree:
-    """Followers of the first member, by name."""
+    """Receivers of the first member, by name."""
 
     def __init__(self, cluster: PortCluster) -> None:
         self.cluster = cluster
@@ -57,14 +57,14 @@ class Tree:
         await until(lambda: len(self.trees.places) == len(self.clients) and len(self.trees.direct) == 2)
 
     async def relayed(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Wait until five followers get the status from their relays, and keep them from doubting those."""
+        """Wait until five receivers get the status from their relays, and keep them from doubting those."""
         await self.settled()
         monkeypatch.setattr(links, "RELAYED_TICKS", 10_000)
         monkeypatch.setattr(links, "_RELAYED_STANDBY_TICKS", 10_000)
         await until(lambda: sum(each._links.relay is not None for each in self.clients.values()) == 5)
 
     def deepest(self) -> tuple[str, str, str]:
-        """Return the names of a follower on the third level, of its relay, and of that one's relay."""
+        """Return the names of a receiver on the third level, of its relay, and of that one's relay."""
         return next(
             (each.channel.name, each.relay.channel.name, each.relay.relay.channel.name)
             for each in self.trees.places.values()
@@ -72,7 +72,7 @@ class Tree:
         )
 
     async def commit_at(self, name: str, *, is_large: bool = False) -> None:
-        """Commit at one follower, and check that a strong read at each of them sees it."""
+        """Commit at one receiver, and check that a strong read at each of them sees it."""
         txid = next(self._txids)
         proposal = Proposal(txid, 0, rows(txid, 200)) if is_large else put(txid, 0, b"%d" % txid)
         verdict = await self.clients[name].submit(proposal)
@@ -110,12 +110,12 @@ def test_the_member_feeds_two_and_large_events_keep_their_place() -> None:
         leaf, _, top = tree.deepest()
         pages = count_requests(cluster, messages.READ)
         await tree.commit_at(leaf)
-        links_of_top, held = tree.clients[top]._follower.relays, list[Any]()
+        links_of_top, held = tree.clients[top]._receiver.relays, list[Any]()
         forward, links_of_top.forward = links_of_top.forward, held.append  # type: ignore[method-assign,assignment]
         assert (await cluster.replicas[0].submit(put(1000, 0, b"small"))).committed
         assert (await cluster.replicas[0].submit(Proposal(1001, 0, rows(1001, 200)))).committed
         await tree.clients[top].reached(3)
-        await until(lambda: len(tree.clients[leaf]._follower._early) > 1)
+        await until(lambda: len(tree.clients[leaf]._receiver._early) > 1)
         assert tree.views[leaf].position == 1
         links_of_top.forward = forward  # type: ignore[method-assign]
         forward(*held)
@@ -134,8 +134,8 @@ def test_a_failed_relay_fails_no_commit_and_no_read(monkeypatch: pytest.MonkeyPa
         await tree.add(7)
         await tree.settled()
         leaf, failing = tree.deepest()[0], tree.deepest()[level]
-        monkeypatch.setattr(follower, "RELAY_SECONDS", 0.05)
-        relay_links = tree.clients[failing]._follower.relays
+        monkeypatch.setattr(receiver, "RELAY_SECONDS", 0.05)
+        relay_links = tree.clients[failing]._receiver.relays
         if fault == "stops":
             stopping = asyncio.ensure_future(tree.clients.pop(failing).stop())
         else:
@@ -148,13 +148,13 @@ def test_a_failed_relay_fails_no_commit_and_no_read(monkeypatch: pytest.MonkeyPa
         tree.check()
         if fault == "stops":
             await stopping
-        monkeypatch.setattr(follower, "RELAY_SECONDS", 600)
+        monkeypatch.setattr(receiver, "RELAY_SECONDS", 600)
         await tree.settled()
 
     with_ports(work, **TINY)
 
 
-def test_only_the_followers_that_the_member_feeds_ask_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_receivers_that_the_member_feeds_ask_it(monkeypatch: pytest.MonkeyPatch) -> None:
     async def work(cluster: PortCluster) -> None:
         tree = Tree(cluster)
         await tree.add(7)
@@ -195,7 +195,7 @@ def test_a_barrier_that_a_relay_fails_goes_to_the_member(monkeypatch: pytest.Mon
     with_ports(work)
 
 
-def test_a_follower_with_a_backlog_asks_the_member_between_large_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_receiver_with_a_backlog_asks_the_member_between_large_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
     """It fetches no fragment then, and the member delays the next transaction only for those that it hears from."""
 
     async def work(cluster: PortCluster) -> None:
@@ -217,7 +217,7 @@ def test_a_follower_with_a_backlog_asks_the_member_between_large_transactions(mo
     with_ports(work)
 
 
-def test_followers_below_a_relay_that_passes_no_status_ask_the_member() -> None:
+def test_receivers_below_a_relay_that_passes_no_status_ask_the_member() -> None:
     async def work(cluster: PortCluster) -> None:
         tree = Tree(cluster)
         await tree.add(7)
@@ -249,7 +249,7 @@ def test_the_processes_of_one_node_are_told_apart() -> None:
     with_ports(work)
 
 
-def test_followers_that_cannot_be_reached_are_fed_by_the_member() -> None:
+def test_receivers_that_cannot_be_reached_are_fed_by_the_member() -> None:
     async def work(cluster: PortCluster) -> None:
         tree = Tree(cluster)
         await tree.add(3, listens=False)

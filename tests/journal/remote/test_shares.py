@@ -1,4 +1,4 @@
-"""Tests that each follower receives its share of the feed: never less than it needs, and no more than that.
+"""Tests that each receiver receives its share of the feed: never less than it needs, and no more than that.
 
 The expected writes come from filtering the proposals or the member's event log, one write at a time.
 """
@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from journal.event import FIRST_TABLE, NO_PROVENANCE, Event, Proposal, Write, WriteKind, decode_writes, encode_writes
-from journal.remote import feed_server, follower, links, shares
+from journal.remote import feed_server, links, receiver, shares
 from journal.remote.shares import EVERYTHING, KEYS, WITHHELD, Divider, HotKeys, Interest, events_in
 from tests.journal.cluster import put
 from tests.journal.remote.ports import PortCluster, with_ports
@@ -87,7 +87,7 @@ def test_a_gateway_gets_the_values_that_are_short_or_hot(monkeypatch: pytest.Mon
 
 
 def test_a_gateway_has_its_own_values_and_an_observer_has_all(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(follower, "NARROW_TICKS", 1)
+    monkeypatch.setattr(receiver, "NARROW_TICKS", 1)
 
     async def work(cluster: PortCluster) -> None:
         replica, client, view = cluster.replicas[0], await cluster.client(predicts=True), Recorder()
@@ -108,7 +108,7 @@ def test_a_gateway_has_its_own_values_and_an_observer_has_all(monkeypatch: pytes
         await value_seen(5, replica.submit)
         assert [(each.position, each.part, each.writes) for each in observed] == logged(replica)[3:]
         client.observe(None)
-        await until(lambda: client._follower.interest == KEYS)
+        await until(lambda: client._receiver.interest == KEYS)
         assert await value_seen(6, replica.submit) == WITHHELD
 
     with_ports(work)
@@ -131,7 +131,7 @@ class Ranges(Recorder):
 
 def test_ranges_that_are_added_under_load_miss_no_write(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_server, "PAGE_BYTES", 20_000)
-    monkeypatch.setattr(follower, "NARROW_TICKS", 1)
+    monkeypatch.setattr(receiver, "NARROW_TICKS", 1)
 
     async def work(cluster: PortCluster) -> None:
         replica, chance, txids = cluster.replicas[0], Random(2), count(1)
@@ -164,7 +164,7 @@ def test_ranges_that_are_added_under_load_miss_no_write(monkeypatch: pytest.Monk
         await client.reached(replica.frontier.position)
         written = [write for _, _, writes in logged(replica) for write in writes]
         assert view.ranges == {bounds: within(written, bounds) for bounds in view.ranges}
-        await until(lambda: client._follower.interest == interest_in(*view.ranges) and is_live(client))
+        await until(lambda: client._receiver.interest == interest_in(*view.ranges) and is_live(client))
 
     with_ports(work, **TINY)
 
@@ -176,7 +176,7 @@ def test_a_range_catches_up_with_a_load_of_several_pages_per_round_trip(monkeypa
         replica, chance, txids = cluster.replicas[0], Random(3), iter(range(1, 30))
         client, view = await cluster.client(), Ranges()
         client.subscribe(view, 0, view)
-        read_page = client._follower._page
+        read_page = client._receiver._page
 
         async def load() -> None:
             assert (await replica.submit(Proposal(next(txids), 0, random_writes(chance, 90)))).committed
@@ -188,7 +188,7 @@ def test_a_range_catches_up_with_a_load_of_several_pages_per_round_trip(monkeypa
 
         for _ in range(10):
             await load()
-        monkeypatch.setattr(client._follower, "_page", read_after_load)
+        monkeypatch.setattr(client._receiver, "_page", read_after_load)
         batches = [events async for events in client.events(0, interest_in((0, 10)))]
         past = [write for events in batches for event in events for write in event.writes]
         assert past == within([write for _, _, writes in logged(replica) for write in writes], (0, 10))

@@ -18,8 +18,8 @@ from storage.ranges.range_map import (
     NODE_PREFIX,
     RANGE_PREFIX,
     KeyRange,
-    MapFollower,
     RangeMap,
+    RangeMapCache,
     RangeReplica,
     StorageNodeRecord,
 )
@@ -49,7 +49,7 @@ def test_overlapping_ranges() -> None:
 
 def test_a_map_that_follows_the_events_equals_one_that_is_read(tmp_path: Path) -> None:
     chance, view = Random(1), StorageView(tmp_path / "view", bounds=SYSTEM_KEYS)
-    follower = MapFollower(view)
+    follower = RangeMapCache(view)
     for position in range(1, 150):
         low, (name, other) = chance.choice(KEYS), chance.sample("abc", 2)
         rows = {

@@ -3,15 +3,15 @@
     new member ─▶ same history? ─▶ read pages ─▶ last page ─▶ live: the member pushes ──a gap──▶ read pages
 
 The place in the journal is (position, part), so the feed resumes exactly, also inside a large event. Every reply of a
-member names its frontier. Messages arrive in order, so a live follower that is behind that frontier has missed events.
+member names its frontier. Messages arrive in order, so a live receiver that is behind that frontier has missed events.
 `journal.remote.feed_server` is the other side.
 
 **With a relay** (`journal.remote.relays`), small events and the member's own messages can overtake each other. A
 message that comes too early waits for its turn. If a position that the member has named does not arrive within
-`RELAY_SECONDS`, the follower leaves the relay and reads pages.
+`RELAY_SECONDS`, the receiver leaves the relay and reads pages.
 
 **The interest** (`journal.remote.shares`) includes what the subscriber, the observer and each running `events` need.
-When it widens, the follower drops everything that is under way and reads again from its frontier, so no later event is
+When it widens, the receiver drops everything that is under way and reads again from its frontier, so no later event is
 delivered with the former interest. It is narrowed only after a while.
 
 Hot path: `_on_delivery` runs once per batch. Measured by tests/journal/remote/bench_feed.py.
@@ -45,13 +45,13 @@ STALLED_SECONDS_MAX = 10.0
 """Callers stop waiting for a position when the feed has made no progress for this long."""
 
 RELAY_SECONDS = 0.1
-"""How long a follower waits for events from its relay once it knows that the member has them."""
+"""How long a receiver waits for events from its relay once it knows that the member has them."""
 
 NARROW_TICKS = 25
 """For how many ticks the interest stays wider than necessary. A change of it stalls the feed for two round trips."""
 
 EARLY_MAX = 512
-"""Limit on the messages that wait for their turn. At the limit, the follower reads pages instead."""
+"""Limit on the messages that wait for their turn. At the limit, the receiver reads pages instead."""
 
 _RETRY_SECONDS = 0.05
 _RECENT_BATCHES_MAX = 256
@@ -81,13 +81,13 @@ def _up_to(frontier: Frontier, events: list[Event]) -> list[Event]:
     return events
 
 
-class Follower:
+class FeedReceiver:
     """Delivers the journal's events to one subscriber.
 
     Attributes:
         frontier: The last event that the subscriber has completely.
         closed_us: The subscriber has every event up to this timestamp.
-        interest: What the follower asks its member for.
+        interest: What the receiver asks its member for.
     """
 
     def __init__(self, endpoint: Endpoint, lifetime: Lifetime, links: Links) -> None:
@@ -272,7 +272,7 @@ class Follower:
         member = self._links.channel
         if member is not None and member.name == message.member and channel in (member, self.relays.relay):
             self.relays.forward_status(message)
-            # The member delays large transactions only for the followers that it hears from, so these keep asking.
+            # The member delays large transactions only for the receivers that it hears from, so these keep asking.
             is_busy = self._fragments or (self._ahead is not None and self._ahead.is_full)
             if channel is not member and not is_busy:
                 self._links.take_relayed(channel, message.status)
@@ -296,7 +296,7 @@ class Follower:
     # ---- messages that overtake each other --------------------------------------------------------------------------
 
     def _in_turn(self, position: int, action: Callable[[], None]) -> None:
-        """Run `action` as soon as the follower is live and has `position`, unless it reads another page first."""
+        """Run `action` as soon as the receiver is live and has `position`, unless it reads another page first."""
         insort(self._early, (position, action), key=itemgetter(0))
         if len(self._early) <= EARLY_MAX:
             self._take_turns()
