@@ -39,7 +39,7 @@ class ReplicaSettings:
     """Whether this node has only the journal role. A witness votes, but leads only if no other member can."""
     has_tables: bool = True
     """Whether this node needs a base snapshot with the tables, or only one with the system keys."""
-    has_gateway: bool = True
+    runs_sql: bool = True
     """Whether this node serves SQL, unless it is a witness."""
     window_us: int = WINDOW_US_DEFAULT
     bulk_keys_max: int = BULK_KEYS_MAX_DEFAULT

@@ -212,13 +212,13 @@ class Switches:
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
         password_cache: a password that is sent in cleartext is hashed only once. It was correct, and the role's name
             and stored verifier are the same.
-        shared_position: a local gateway reads without a read barrier. The node is a single node, and the local gateway
-            has reached the journal position that the main process keeps in shared memory.
-        direct_reads: a local gateway reads the table files of its main process, and sends no message. It has all
+        shared_position: a secondary process reads without a read barrier. The node is a single node, and the secondary
+            process has reached the journal position that the main process keeps in shared memory.
+        direct_reads: a secondary process reads the table files of its main process, and sends no message. It has all
             writes that the files lack in memory, so none of them belongs to a large transaction.
-        row_claims: a local gateway locks a row without a message, although other processes write its table. The node is
-            a single node, and shared memory shows that no other process has or awaits a lock that may conflict, and
-            that the local gateway has the commits of the earlier holders.
+        row_claims: a secondary process locks a row without a message, although other processes write its table. The
+            node is a single node, and shared memory shows that no other process has or awaits a lock that may conflict,
+            and that the secondary process has the commits of the earlier holders.
         waits_by_key: a statement waits only for those commits in flight between regions that write what it reads. They
             change no definitions, and the session has no open cursor.
         busy_queues: SKIP LOCKED asks for any of several rows without trying the first alone. The lock manager is in

@@ -24,7 +24,7 @@ from storage import optimizations
 from tests.fork_server import ForkedProcess
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.tiers import FUZZ, LOCAL_GATEWAY, SCALE_OUT, SEED
+from tests.tiers import FUZZ, SCALE_OUT, SECONDARY_PROCESS, SEED
 
 optimizations.check_plans = True
 invariants.enable()
@@ -56,7 +56,7 @@ def _start_order(item: pytest.Item) -> tuple[bool, bool, int]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Run each file in one worker, where its tests share their nodes. Leave out those for another kind of node."""
-    if SCALE_OUT or LOCAL_GATEWAY:
+    if SCALE_OUT or SECONDARY_PROCESS:
         items[:] = [item for item in items if not item.get_closest_marker("needs_full_node")]
     for item in items:
         if is_hypothesis_test(getattr(item, "obj", None)):

@@ -62,10 +62,10 @@ PARTS = {
     "ci": Part("tests", "not release"),
     "scenarios": Part("tests --ignore=tests/hosts --ignore=tests/products --ignore=tests/suites", "release"),
     "gateways": Part(f"{ON_EACH_NODE} tests/metamorphic", "not release", 2, "SCALE_OUT"),
-    "local-gateway": Part(ON_EACH_NODE, "not release", 0, "LOCAL_GATEWAY"),
+    "secondary-process": Part(ON_EACH_NODE, "not release", 0, "SECONDARY_PROCESS"),
     "portable": Part(ON_EACH_NODE, "not release", 0, "PORTABLE"),
 }
-STAGES = (("scenarios", "products", "gateways", "local-gateway", "portable"), ("ci", "suites"), ("hosts",))
+STAGES = (("scenarios", "products", "gateways", "secondary-process", "portable"), ("ci", "suites"), ("hosts",))
 """The first part of a stage keeps the CPUs busy. The others often wait, so they run meanwhile, one at a time.
 
 The hosts run alone. On an overloaded machine, their elections and retries multiply their CPU time.

@@ -1,9 +1,9 @@
 """A real Boreal process that tests can start, kill, restart and verify, and a cluster of such processes by role.
 
 With the variable `SCALE_OUT=1`, every `Server` without `roles`, `members` or `workers` is a stateless gateway over
-its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `LOCAL_GATEWAY=1`, such a
-`Server` instead has a worker process, which gets all its sessions (`tests.local_gateway_sessions`). With `PORTABLE=1`,
-every `Server` runs on the portable operating system layer (`tests.portable`).
+its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `SECONDARY_PROCESS=1`,
+such a `Server` instead has a worker process, which gets all its sessions (`tests.secondary_sessions`). With
+`PORTABLE=1`, every `Server` runs on the portable operating system layer (`tests.portable`).
 """
 
 from __future__ import annotations
@@ -92,8 +92,8 @@ class Server(NodeProcess):
         is_plain = not {"roles", "members", "workers"} & set(settings)
         if is_plain and os.environ.get("SCALE_OUT"):
             self.become_gateway()
-        elif is_plain and os.environ.get("LOCAL_GATEWAY"):
-            self.settings["workers"], self.module = "2", "tests.local_gateway_sessions"
+        elif is_plain and os.environ.get("SECONDARY_PROCESS"):
+            self.settings["workers"], self.module = "2", "tests.secondary_sessions"
 
     def become_gateway(self) -> ScaleOut:
         """Make this node a stateless gateway of a new cluster before it starts, unless it is one. Return `behind`."""

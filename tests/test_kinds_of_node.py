@@ -1,4 +1,4 @@
-"""The tests of SQL pass on a stateless gateway, on a local gateway and on the portable operating system layer.
+"""The tests of SQL pass on a stateless gateway, on a secondary process and on the portable operating system layer.
 
 `make release-check` repeats the main files on each of them. `make fuzz` chooses from all files that have a node.
 """
@@ -14,7 +14,7 @@ import pytest
 from tests.server import CHECKOUT
 from tests.tiers import FUZZ
 
-FOLDERS = {"SCALE_OUT": ("compat", "frontend"), "LOCAL_GATEWAY": ("compat",), "PORTABLE": ("compat",)}
+FOLDERS = {"SCALE_OUT": ("compat", "frontend"), "SECONDARY_PROCESS": ("compat",), "PORTABLE": ("compat",)}
 """The folders for each variable of `tests.server`."""
 
 

@@ -20,10 +20,10 @@ SEEDS_MAX = 200
 """How many seeds a test gets from one `TEST_SEED`. Most use up their time first."""
 
 SCALE_OUT = bool(os.environ.get("SCALE_OUT"))
-LOCAL_GATEWAY = bool(os.environ.get("LOCAL_GATEWAY"))
+SECONDARY_PROCESS = bool(os.environ.get("SECONDARY_PROCESS"))
 
 needs_full_node = pytest.mark.needs_full_node
-"""Takes a reason, and leaves a test out if `SCALE_OUT` or `LOCAL_GATEWAY` is set (`tests.server`)."""
+"""Takes a reason, and leaves a test out if `SCALE_OUT` or `SECONDARY_PROCESS` is set (`tests.server`)."""
 
 
 def seeds(fixed: Sequence[int], step: int = 1) -> Sequence[int]:

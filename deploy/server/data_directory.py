@@ -33,8 +33,8 @@ ASIDE_NAME = "old"
 RECENT_STATEMENTS_NAME = "recent_statements"
 """The file with the statements that the next start plans in advance."""
 
-LOCAL_GATEWAYS_NAME = "workers"
-"""The subdirectory with the sockets and temporary files of local gateways. Each start and stop deletes it."""
+SECONDARIES_NAME = "workers"
+"""The subdirectory with the sockets and temporary files of secondary processes. Each start and stop deletes it."""
 
 LAUNCHER_NAME = "launcher"
 """The subdirectory that the parent of a local fleet's hosts locks. The first host locks the directory itself."""

@@ -15,8 +15,8 @@ to `SILENT_SECONDS`. Every write waits for the coordinator, so the link to that 
 **The coordinator** of a region is the live node that has been in service for the longest time. A node that restarts,
 was cut off or was not ready therefore does not take the role back. There is no election: during a partition two nodes
 may both have the role, so nothing that must be correct can depend on it. A single node's main process always has the
-role, also while it stalls: its local gateways can commit nothing without it, and a change would only lose their row
-locks.
+role, also while it stalls: its secondary processes can commit nothing without it, and a change would only lose their
+row locks.
 
 **Other regions.** Their SQL nodes have `distant_links`, which serve only the locks between regions. The cluster's lock
 manager is chosen among all nodes like a coordinator, except that it can appoint a successor.

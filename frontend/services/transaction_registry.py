@@ -237,7 +237,7 @@ class TransactionRegistry:
                 continue
             if node != backend.node_id and not self._is_alone and not has_left(view, node):
                 if backend.region.fixed_coordinator and backend.region.is_sibling(node):
-                    continue  # The main process ends the lease of a local gateway that has died.
+                    continue  # The main process ends the lease of a secondary process that has died.
                 heartbeat = view.store.get_version(_heartbeat_key(ticket), view.snapshot)
                 seen = ticket, 0 if heartbeat is None else heartbeat[0]
                 if (polls := silent.get(seen, 0)) < GONE_POLLS:

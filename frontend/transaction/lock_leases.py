@@ -3,7 +3,7 @@
     scope               requests that the lease covers                holders
     a relation's OID    KEY SHARE, the lock of every writer           any number of nodes
     a table's storage   all, for its rows and unique index keys       one node
-    the same, *joint*   those for which the node gets a row claim     the local gateways of a single node
+    the same, *joint*   those for which the node gets a row claim     the secondary processes of a single node
 
 The node tells the manager of such a lock only when the manager needs it, with the `Take` that it would have sent at
 once (`RemoteLocks.report`). That is before the transaction sends anything else, before another transaction of the node

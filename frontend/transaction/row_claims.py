@@ -4,8 +4,8 @@
 
 A word is `CLAIMED`, or has a snapshot that includes the commits of the process's earlier locks. A process sets its own
 words, passes a memory barrier, and reads the others' opposite words (`word ^ 1`). Of two processes with conflicting
-requests, at least one therefore sees the other. A local gateway that sees a claim, or a snapshot that it lacks, asks
-the lock manager. The manager claims the rows in its table, so no request overtakes a queue. If it sees a claim, it
+requests, at least one therefore sees the other. A secondary process that sees a claim, or a snapshot that it lacks,
+asks the lock manager. The manager claims the rows in its table, so no request overtakes a queue. If it sees a claim, it
 has the locks behind it reported (`frontend.services.locks.lease_table`). Equal hashes only cost those messages.
 
 Each word has one writer and is stored atomically, and there is no latch. A process can thus die at any instruction.

@@ -220,7 +220,7 @@ async def dial(
     own_membership: OwnMembership | None = None,
     region: str = "",
     *,
-    has_gateway: bool = False,
+    runs_sql: bool = False,
     node_id: int | None = None,
     window_us: int = 0,
     history: Callable[[], History] | None = None,
@@ -234,7 +234,7 @@ async def dial(
     is_standing |= purpose == "raft"
     async with asyncio.timeout(_HANDSHAKE_SECONDS_MAX if tls and is_standing else CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
-    hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
+    hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=runs_sql)
     hello.record_format, hello.node_id, hello.window_us = RECORD_FORMAT, node_id, window_us
     hello.history = history() if history is not None else None
     if own_membership is not None:
@@ -285,7 +285,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         on_feed, on_channel: Serve connections that request a feed or a channel.
         identity: Identity of this node's data directory.
         region: This node's region label.
-        has_gateway, node_id, window_us: As in `Hello`.
+        runs_sql, node_id, window_us: Sent in `Hello`, the first as `has_gateway`.
         own_membership: Returns this node's membership record according to its log, or None.
         has_wrong_directory: Takes (name, identity, added) and returns whether this node's log records a different data
             directory for that member.
@@ -331,7 +331,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._inbound_of: dict[str, asyncio.StreamWriter] = {}
         self._hellos: dict[str, Hello] = {}
         self.region = ""
-        self.has_gateway = False
+        self.runs_sql = False
         self.node_id: int | None = None
         self.window_us = 0
         self._serving: set[asyncio.Task[None]] = set()
@@ -568,7 +568,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Check whether this node has an outbound connection to the peer."""
         return name in self._writers
 
-    def has_gateway_at(self, name: str) -> bool:
+    def runs_sql_at(self, name: str) -> bool:
         """Check whether a peer served SQL and accepted channels when it last connected to this node."""
         return name in self._hellos and self._hellos[name].has_gateway
 
@@ -576,8 +576,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Check whether a peer may have all tables while no other member is known to. Such members serve SQL."""
         others = [peer.name for peer in self.peers if peer.name != name]
         is_candidate = any(peer.name == name and not peer.witness for peer in self.peers)
-        may_have = is_candidate and (name not in self._hellos or self.has_gateway_at(name))
-        return may_have and not (self.has_gateway or any(map(self.has_gateway_at, others)))
+        may_have = is_candidate and (name not in self._hellos or self.runs_sql_at(name))
+        return may_have and not (self.runs_sql or any(map(self.runs_sql_at, others)))
 
     def member_formats(self) -> dict[str, int]:
         """Return the `record_format` of each member but the witnesses, or 0 if it has not connected to this one."""
@@ -613,7 +613,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self.identity,
                     self.own_membership(),
                     self.region,
-                    has_gateway=self.has_gateway,
+                    runs_sql=self.runs_sql,
                     node_id=self.node_id,
                     window_us=self.window_us,
                     history=partial(self.own_history, peer.name) if self.own_history is not None else None,

@@ -7,7 +7,7 @@ client whose relay passes the current member's status on (`journal.remote.relays
 Among the members that are ready and have the events that the client needs, it prefers those of its own region, then
 voters if there are several regions, then those that do not lead, then the first by name. The clients of a region thus
 use the same member, and a storage node receives an event at the same time as the gateway that will ask for its rows. A
-member's local gateway has the member's name, and prefers that member to all others.
+member's secondary process has the member's name, and prefers that member to all others.
 """
 
 from __future__ import annotations

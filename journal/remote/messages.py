@@ -122,7 +122,8 @@ class Route(msgspec.Struct, array_like=True, gc=False):
     """A receiver in a relay tree.
 
     Attributes:
-        name, port: Those of its address. The name alone is not unique, because a node's local gateways have it too.
+        name, port: Those of its address. The name alone is not unique, because a node's secondary processes have it
+            too.
         share: The name of its share.
         shares: The names of the shares that it and the receivers below it need.
         below: An encoded list[Route] of the receivers that it feeds.
@@ -260,7 +261,7 @@ ADOPT = Kind[int, bool]("journal.adopt")  # from a receiver to that relay, with 
 FIND = Kind[Find, Answer[EventPlace]]("log.find")
 RECORDS = Kind[Records, Answer[list[SentRecord]]]("log.records")
 
-# Answered by `journal.remote.gateway_services`.
+# Answered by `journal.remote.sql_node_services`.
 TRANSACTION_ID = Kind[int, int]("transaction id")  # one id for a node that has no number
 SQL_MEMBERS = Kind[str, dict[str, Peer]]("SQL members")  # of a region
 JOB_LEASE = Kind[bool, bool]("job lease")  # True asks for the lease, and False returns it

@@ -202,7 +202,7 @@ class Replica:
         )
         self.transport.region, self.transport.node_id = settings.region, settings.node
         self.transport.window_us = settings.window_us
-        self.transport.has_gateway = settings.has_gateway and not settings.witness
+        self.transport.runs_sql = settings.runs_sql and not settings.witness
         self.consensus = Consensus(
             environment,
             self.log,
@@ -534,7 +534,7 @@ class Replica:
             disk_ms=None if disk_seconds is None else round(disk_seconds * 1000, 1),
             region=transport.region if is_self else transport.region_of(name),
             is_disk_full=self.space.is_full(name),
-            runs_sql=transport.has_gateway if is_self else transport.has_gateway_at(name),
+            runs_sql=transport.runs_sql if is_self else transport.runs_sql_at(name),
             differs=self.histories.differs(name),
             clock_ahead_us=self.timekeeper.ahead_us(name),
         )

@@ -42,7 +42,7 @@ def main() -> None:
     command.add_argument("--clients", type=int, default=64)
     command.add_argument("--seconds", type=int, default=10, help="duration of each measurement")
     command.add_argument("--scripts", nargs="+", choices=processes.SCRIPTS, default=[*processes.SCRIPTS])
-    command.add_argument("--idle-main", action="store_true", help="give all clients to the local gateways")
+    command.add_argument("--idle-main", action="store_true", help="give all clients to the secondary processes")
     command.set_defaults(
         run=lambda given: processes.run(
             given.processes, given.quota, given.clients, given.seconds, given.scripts, is_main_idle=given.idle_main

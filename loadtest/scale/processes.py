@@ -1,8 +1,8 @@
 """Throughput of one node with more and more `processes`, each process with the same CPU quota, which stands for a core.
 
 All clients use the same port. `cached reads` and `computation` use 1,000 rows, and the built-in scripts a million.
-With `--idle-main`, only the local gateways get clients, so `main` is the work that no further core can take.
-`--idle-main --processes 2 5` thus compares four local gateways with one.
+With `--idle-main`, only the secondary processes get clients, so `main` is the work that no further core can take.
+`--idle-main --processes 2 5` thus compares four secondary processes with one.
 """
 
 from __future__ import annotations
@@ -88,11 +88,11 @@ def _occupy_main(node: Node, count: int, stack: ExitStack) -> None:
 
 def _gateways(node: Node) -> list[int]:
     children = psutil.Process(node.pid).children()
-    return [each.pid for each in children if "local_gateway_process" in " ".join(each.cmdline())]
+    return [each.pid for each in children if "secondary_process" in " ".join(each.cmdline())]
 
 
 def measure(node: Node, script: Sequence[str], quota: float, clients: int, seconds: int) -> tuple[float, float, float]:
-    """Return (transactions per second, µs of CPU time for each in the main process, the same in all local gateways)."""
+    """Return (transactions per second, µs of CPU time for each in the main process, the same in all secondary processes)."""
     gateways = _gateways(node)
     options = ["-n", *script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", node.url]

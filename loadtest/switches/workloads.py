@@ -502,7 +502,7 @@ WORKLOADS: dict[str, Workload] = {
         measure="bytes that the member sends",
         cluster=(16, 1),
     ),
-    "lock_leases": Workload("100 inserts in one transaction, at a local gateway", _load_rows, _LOADED, processes=2),
+    "lock_leases": Workload("100 inserts in one transaction, at a secondary process", _load_rows, _LOADED, processes=2),
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
     "list_lifting": Workload("products by an IN list of 10 to 500 keys", _in_list),
@@ -538,11 +538,11 @@ WORKLOADS: dict[str, Workload] = {
     )._replace(measure="longest wait of another session"),
     "password_cache": Workload("login with a password", _log_in, "CREATE ROLE app LOGIN PASSWORD 'secret'"),
     "shared_position": sql(
-        "customer by key, at a local gateway", "SELECT * FROM customer WHERE id = {active}"
+        "customer by key, at a secondary process", "SELECT * FROM customer WHERE id = {active}"
     )._replace(processes=2),
-    "direct_reads": sql("one order by its key, at a local gateway", _POINT_READ)._replace(processes=2),
+    "direct_reads": sql("one order by its key, at a secondary process", _POINT_READ)._replace(processes=2),
     "row_claims": Workload(
-        "100 inserts at a local gateway, and one at the main process", _load_at_both, _LOADED, processes=2
+        "100 inserts at a secondary process, and one at the main process", _load_at_both, _LOADED, processes=2
     ),
     "waits_by_key": sql(
         "row by key at the leader, while a region 12 ms away updates other rows", "SELECT n FROM counters WHERE id = 1"

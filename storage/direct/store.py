@@ -1,4 +1,4 @@
-"""The store of a local gateway: it reads the files of the main process's storage view, and sends no message.
+"""The store of a secondary process: it reads the files of the main process's storage view, and sends no message.
 
     commit timestamps   ├──── the files (`FlushedStore`) ────┼──── the feed (`UnflushedWrites`) ────┤ frontier
 

@@ -1,6 +1,6 @@
 """The versions that a storage view's files lack, kept in memory by a process that follows the feed.
 
-Hot path: `UnflushedWrites.add` runs for every event in every local gateway.
+Hot path: `UnflushedWrites.add` runs for every event in every secondary process.
 """
 
 from __future__ import annotations

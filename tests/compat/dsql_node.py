@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from time import monotonic
 
-from deploy.server.node import local_gateway_process, local_gateway_supervisor
+from deploy.server.node import secondary_process, secondary_supervisor
 from deploy.tools.cli import main as cli
 from frontend.session.state import strict
 from frontend.sql.dsql import rules, transaction
@@ -28,10 +28,10 @@ def _install() -> None:
 def main(parent: int) -> None:
     """Run a worker of the process `parent`."""
     _install()
-    local_gateway_process.main(parent)
+    secondary_process.main(parent)
 
 
 if __name__ == "__main__":
     _install()
-    local_gateway_supervisor.PROCESS_MODULE = "tests.compat.dsql_node"
+    secondary_supervisor.PROCESS_MODULE = "tests.compat.dsql_node"
     cli.main()

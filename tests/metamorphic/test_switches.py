@@ -34,7 +34,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.wire.auth import password_cache
 from loadtest.target import free_port
 from storage import optimizations
-from tests.deploy.server.node.test_local_gateways import sessions
+from tests.deploy.server.node.test_secondary_processes import sessions
 from tests.server import Server
 from tests.tiers import needs_full_node
 

@@ -27,7 +27,7 @@ LINUX_ONLY = (
     "deploy/control/fleet/",
     "deploy/hosts/",
     "deploy/server/keys/",
-    "deploy/server/node/local_gateway_",
+    "deploy/server/node/secondary_",
     "deploy/control/service/",
     "deploy/server/debug/collectors.py",
     "deploy/server/debug/stacks.py",

@@ -37,7 +37,7 @@ from frontend.wire.session_contract import Startup
 from frontend.wire.write_batching import WriteBatcher
 from journal.channel import Endpoint
 from journal.event import Event
-from journal.remote.gateway_services import GatewayServices
+from journal.remote.sql_node_services import SqlNodeServices
 from storage.comparison import compare
 from storage.view import StorageView
 from tests.eager_leases import EAGER
@@ -141,7 +141,7 @@ class Gateways:
         replica.subscribe(view.apply, view.frontier.position, view)
         endpoint = Endpoint(replica.environment, replica.settings.cluster, node.name, replica.settings.region)
         replica.transport.on_channel = endpoint.accept
-        members, wall_us = GatewayServices(replica, endpoint), replica.environment.clock.wall_us
+        members, wall_us = SqlNodeServices(replica, endpoint), replica.environment.clock.wall_us
         roster = partial(members.sql_members, replica.settings.region)
         region = Region(node.name, endpoint, roster, self._cluster.loop.time, wall_us, 0, members.distant_sql_members)
         loop, next_id = self._cluster.loop, replica.transaction_ids.next

@@ -282,7 +282,7 @@ class ScaleOut:
             cluster.settings,
             region=REGION,
             has_tables=False,
-            has_gateway=False,
+            runs_sql=False,
             window_us=500_000,
             event_segment_bytes=6 << 10,
         )

@@ -1,4 +1,4 @@
-"""A local gateway reads from the files of a storage view, and from the feed, exactly what has been committed.
+"""A secondary process reads from the files of a storage view, and from the feed, exactly what has been committed.
 
 Method: a storage view takes random small and large transactions, and flushes, moves, archives and compacts at random. A
 `DirectStore` follows it, late and without any storage node to ask. Dictionaries give the expected rows.

@@ -26,7 +26,7 @@ import pytest
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 from loadtest.cpu_time import process_tree
 from tests.server import Server
-from tests.tiers import FUZZ, LOCAL_GATEWAY, needs_full_node
+from tests.tiers import FUZZ, SECONDARY_PROCESS, needs_full_node
 
 pytestmark = pytest.mark.long
 
@@ -88,7 +88,7 @@ class Database:
         expected = self.run(query.replace("{", "(").replace("}", ") + 0"), session)
         before = metric(self.server, "searches")
         assert self.run(query.replace("{", "(").replace("}", ")"), session) == expected, query
-        assert LOCAL_GATEWAY or (metric(self.server, "searches") > before) == is_indexed, query
+        assert SECONDARY_PROCESS or (metric(self.server, "searches") > before) == is_indexed, query
         return expected
 
     def nearest(self, where: str = "true", **options: Any) -> list[int]:
@@ -187,7 +187,7 @@ def test_routines_cursors_and_writes(db: Database) -> None:
             expected
         )
         assert [row[0] for row in db.run("FETCH ALL c")] == expected
-    assert LOCAL_GATEWAY or metric(db.server, "searches") >= before + 6
+    assert SECONDARY_PROCESS or metric(db.server, "searches") >= before + 6
 
 
 def test_k_rows_whenever_k_match(db: Database) -> None:

@@ -46,8 +46,8 @@ class Counters(NamedTuple):
     buckets: list[tuple[str, float]]
 
 
-def read_counters(position: int, services: Services | None, local_gateways: Sequence[Samples] = ()) -> Counters:
-    """Return the counters of a node and its local gateways at a journal position. `services` is None without SQL."""
+def read_counters(position: int, services: Services | None, secondaries: Sequence[Samples] = ()) -> Counters:
+    """Return the counters of a node and its secondary processes at a journal position. `services` is None without SQL."""
     if services is None:
         return Counters(time.monotonic(), (position, 0, 0, 0), [])
     from frontend.wire.codec.messages import errors_sent  # only SQL nodes load the protocol
@@ -55,12 +55,12 @@ def read_counters(position: int, services: Services | None, local_gateways: Sequ
     committed = sum(each.committed for each in services.sessions.counts.values())
     totals = (
         position,
-        committed + round(total(local_gateways, "boreal_transactions", "committed")),
-        errors_sent["40001"] + round(total(local_gateways, "boreal_errors", "40001")),
-        services.row_locks.waits_count + round(total(local_gateways, "boreal_lock_waits")),
+        committed + round(total(secondaries, "boreal_transactions", "committed")),
+        errors_sent["40001"] + round(total(secondaries, "boreal_errors", "40001")),
+        services.row_locks.waits_count + round(total(secondaries, "boreal_lock_waits")),
     )
     own = services.committer.commits.buckets
-    buckets = [(bound, count + total(local_gateways, "boreal_commit_seconds", bound)) for bound, count in own]
+    buckets = [(bound, count + total(secondaries, "boreal_commit_seconds", bound)) for bound, count in own]
     return Counters(time.monotonic(), totals, buckets)
 
 

@@ -95,17 +95,17 @@ class Memory(Protocol):
         """Return the memory of the node and its forked workers."""
 
 
-class LocalGateways(Protocol):
-    """What metrics read of `deploy.server.node.local_gateway_supervisor.LocalGateways`."""
+class SecondaryProcesses(Protocol):
+    """What metrics read of `deploy.server.node.secondary_supervisor.SecondaryProcesses`."""
 
     restarts_count: int
 
     @property
     def missing(self) -> list[int]:
-        """Return the numbers of the local gateways that take no new clients."""
+        """Return the numbers of the secondary processes that take no new clients."""
 
     def samples(self) -> list[Samples]:
-        """Return the local gateways' last metrics."""
+        """Return the secondary processes' last metrics."""
 
 
 class Node(Protocol):
@@ -119,8 +119,8 @@ class Node(Protocol):
         """Return the guard of `memory_bytes`."""
 
     @property
-    def local_gateways(self) -> LocalGateways | None:
-        """Return the local gateways, or None if the node has none."""
+    def secondaries(self) -> SecondaryProcesses | None:
+        """Return the secondary processes, or None if the node has none."""
 
     @property
     def journal(self) -> JournalPart:
@@ -727,13 +727,13 @@ METRICS: tuple[Metric, ...] = (
     ),
     gauge(
         "boreal_local_gateways_missing",
-        "Local gateways that take no new clients. Reported only if `processes` is more than 1.",
-        lambda node: None if node.local_gateways is None else len(node.local_gateways.missing),
+        "Secondary processes that take no new clients. Reported only if `processes` is more than 1.",
+        lambda node: None if node.secondaries is None else len(node.secondaries.missing),
     ),
     counter(
         "boreal_local_gateway_restarts",
-        "Times that a local gateway has ended or could not start, and was started again.",
-        lambda node: None if node.local_gateways is None else node.local_gateways.restarts_count,
+        "Times that a secondary process has ended or could not start, and was started again.",
+        lambda node: None if node.secondaries is None else node.secondaries.restarts_count,
     ),
     gauge("process_resident_memory_bytes", "Resident memory.", lambda node: resident_bytes(), combine=add),
     counter("process_cpu_seconds", "Total user and system CPU time.", _cpu_seconds, combine=add),
@@ -751,7 +751,7 @@ class NodeMetrics(Collector):
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
         """Yield the current value of every metric that applies to the node."""
         others: defaultdict[str, list[tuple[tuple[str, ...], float]]] = defaultdict(list)
-        for samples in self._node.local_gateways.samples() if self._node.local_gateways is not None else ():
+        for samples in self._node.secondaries.samples() if self._node.secondaries is not None else ():
             for key, number in samples.items():
                 others[key[0]].append((key[1:], number))
         for kind, name, text, read, labels, combine in self._metrics:
@@ -781,8 +781,8 @@ def _series(value: float | Labelled | Histogram) -> dict[tuple[str, ...], float]
     return {(): value}
 
 
-def local_gateway_samples(node: Node) -> tuple[Samples, Samples]:
-    """Return what a local gateway adds to its node's metrics, as (counters and histograms, gauges)."""
+def secondary_samples(node: Node) -> tuple[Samples, Samples]:
+    """Return what a secondary process adds to its node's metrics, as (counters and histograms, gauges)."""
     counters: dict[tuple[str, ...], float] = {}
     gauges: dict[tuple[str, ...], float] = {}
     for metric in METRICS:

@@ -1,4 +1,4 @@
-"""The values of metrics as plain data, in which local gateways report them to their node's main process."""
+"""The values of metrics as plain data, in which secondary processes report them to their node's main process."""
 
 from __future__ import annotations
 

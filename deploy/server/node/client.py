@@ -70,7 +70,7 @@ class Client(JournalPart):
         if not port and isinstance(listening, PeerListener):
             port = listening.sockets[0].getsockname()[1]
         self.address = Peer(node.name, host, port)
-        members = node.peers if context.local_gateway is None else context.local_gateway.members
+        members = node.peers if context.secondary is None else context.secondary.members
         client = self.client = JournalClient(self.endpoint, members, predicts=node.runs_sql)
         self.lifetime = client.lifetime
         try:

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any
 from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.scrub import Scrubber
-from deploy.server.node.local_gateway_messages import Setup
 from deploy.server.node.memory import MemoryGuard
+from deploy.server.node.secondary_messages import Setup
 from journal.channel import Endpoint
 from journal.environment import Environment
 from journal.errors import BorealError
@@ -37,7 +37,7 @@ class NodeContext:
 
     Args:
         fail: Stops the node because of an error.
-        hosted_as, local_gateway: See `Node`.
+        hosted_as, secondary: See `Node`.
 
     Attributes:
         closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
@@ -55,13 +55,13 @@ class NodeContext:
         environment: Environment,
         fail: Callable[[BaseException], None],
         hosted_as: int,
-        local_gateway: Setup | None = None,
+        secondary: Setup | None = None,
     ) -> None:
         self.config = config
         self.environment = environment
         self.fail = fail
         self.hosted_as = hosted_as
-        self.local_gateway = local_gateway
+        self.secondary = secondary
         self.directory = Path(config.node.data_directory)
         self.retention_us = round(config.retention.retention_hours * HOUR_US)
         self.memory = MemoryGuard(config.limits.memory_bytes)

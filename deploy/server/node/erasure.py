@@ -35,7 +35,7 @@ from deploy.server.data.erasure import (
     save_finished,
 )
 from deploy.server.data.view_consumer import BASE_NAME, COLUMNS_NAME
-from deploy.server.data_directory import ASIDE_NAME, LOCAL_GATEWAYS_NAME, RECENT_STATEMENTS_NAME
+from deploy.server.data_directory import ASIDE_NAME, RECENT_STATEMENTS_NAME, SECONDARIES_NAME
 from deploy.server.monitoring.status import utc_text
 from deploy.server.node.journal_part import JournalPart
 from deploy.server.node.member import Member
@@ -52,9 +52,9 @@ if TYPE_CHECKING:
 
 POLL_SECONDS = 1.0
 _FILE_WITH_ROWS = re.compile(r"\d+\.sst|(events|raft)-\d+\.log|\d+-\d+\.parquet")
-_OWN_NAMES = (BASE_NAME, COLUMNS_NAME, LOCAL_GATEWAYS_NAME, "journal", "transactions")
+_OWN_NAMES = (BASE_NAME, COLUMNS_NAME, SECONDARIES_NAME, "journal", "transactions")
 """Directories that are not copies. Spilled writes belong to open transactions, which are newer than what is erased, and
-each local gateway erases its own files and reports under its own name.
+each secondary process erases its own files and reports under its own name.
 """
 _COPY_SUFFIXES = (ASIDE_NAME, "encrypting", "upload")
 """What earlier releases and an interrupted `boreal auth key encrypt` append to the name of a data directory."""

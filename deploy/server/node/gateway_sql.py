@@ -11,10 +11,10 @@ from pathlib import Path
 from deploy.server.monitoring.status import NodeStatus
 from deploy.server.node.client import Client, write_behind
 from deploy.server.node.journal_adapters import HistoryAdapter, JournalAdapter, with_archive
-from deploy.server.node.local_gateway_messages import SharedMemory
-from deploy.server.node.local_gateway_tables import one_range
+from deploy.server.node.secondary_messages import SharedMemory
+from deploy.server.node.secondary_tables import one_range
 from deploy.server.node.sql_part import SqlPart
-from deploy.server.node.strong_reads import LocalGatewayReads, RemoteReads
+from deploy.server.node.strong_reads import RemoteReads, SecondaryProcessReads
 from frontend.services.backend import Backend
 from frontend.services.node_leases import NodeLease, gateways_in, gateways_outside
 from frontend.services.region import Region
@@ -46,7 +46,7 @@ class GatewayClient(Client):
 
     def _open_view(self, path: Path, seed: Seed) -> StorageView:
         cache_bytes, timeout_seconds = self.config.limits.cache_bytes, self.config.ranges.storage_timeout_seconds
-        main = self.context.local_gateway.tables if self.context.local_gateway else None
+        main = self.context.secondary.tables if self.context.secondary else None
         self.remote = GatewayView(
             path,
             seed,
@@ -65,7 +65,7 @@ class GatewayClient(Client):
         client, view, context = self.client, self.view, self.context
         position, commit_ts, _ = view.frontier
         is_local = (
-            context.local_gateway is not None and context.local_gateway.tables is not None
+            context.secondary is not None and context.secondary.tables is not None
         )  # its member is on the same host
         address = self.address if ENABLED.feed_relays and not is_local else None
         client.want(KEYS if ENABLED.feed_shares and not isinstance(view.store, DirectStore) else EVERYTHING)
@@ -86,9 +86,9 @@ class GatewayClient(Client):
                 await asyncio.wait_for(self.lease.release(), RELEASE_SECONDS_MAX)
 
     def run(self) -> None:
-        """Start maintaining the system view, and following the files of a local gateway's main process."""
+        """Start maintaining the system view, and following the files of a secondary process's main process."""
         self.maintain_view(self.view)
-        if isinstance(store := self.view.store, DirectStore) and (setup := self.context.local_gateway):
+        if isinstance(store := self.view.store, DirectStore) and (setup := self.context.secondary):
             self.context.spawn(FileRefresher(store, setup.view_path, self.config.limits.cache_bytes).run())
             self._read_ahead(store)
 
@@ -113,9 +113,9 @@ class GatewaySql(SqlPart):
         part.remote.disk_room.pacing_bytes = lambda: client.status.pacing_bytes
         clock, roster = client.environment.clock, partial(gateways_in, view, config.node.region)
         distant = partial(gateways_outside, view, config.node.region)
-        reads, local_gateway = RemoteReads(client), part.context.local_gateway
-        if local_gateway is not None and local_gateway.socket_directory is not None and ENABLED.shared_position:
-            reads = LocalGatewayReads(client, view, SharedMemory(local_gateway.shared_file).position)
+        reads, secondary = RemoteReads(client), part.context.secondary
+        if secondary is not None and secondary.socket_directory is not None and ENABLED.shared_position:
+            reads = SecondaryProcessReads(client, view, SharedMemory(secondary.shared_file).position)
         backend = Backend(
             view=view,
             remote=part.remote,
@@ -139,8 +139,8 @@ class GatewaySql(SqlPart):
             monotonic=clock.monotonic,
         )
         super().__init__(part, backend, lease.ids, limits, has_tls=has_tls)
-        if local_gateway is not None and local_gateway.socket_directory is not None:
-            self.services.region_locks.use_claims(RowClaims(local_gateway.claims_file, local_gateway.number))
+        if secondary is not None and secondary.socket_directory is not None:
+            self.services.region_locks.use_claims(RowClaims(secondary.claims_file, secondary.number))
 
     @property
     def waiting_for(self) -> str:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from deploy.server.data.version_limit import VersionLimit
 from deploy.server.node.context import NodeContext
-from deploy.server.node.local_gateway_messages import process_name
 from deploy.server.node.readiness import Readiness
+from deploy.server.node.secondary_messages import process_name
 from journal.channel import Kind
 from journal.errors import NodeFatal
 from journal.runtime.report import ClusterStatus
@@ -40,7 +40,7 @@ class JournalPart(ABC):
 
     Attributes:
         view: The whole storage view, or only its system keys. None on a witness.
-        endpoint: This node's end of its channels. None on a witness, and on a single node without local gateways.
+        endpoint: This node's end of its channels. None on a witness, and on a single node without secondary processes.
         lifetime: Runs timers and background work until the node stops.
         placer: Exists on every member of a cluster but a witness.
         readiness: Probes the quorum. None on a single node.
@@ -83,9 +83,7 @@ class JournalPart(ABC):
     @property
     def name(self) -> str:
         """Return a name that no other running node has."""
-        return process_name(
-            self.config.node.name, self.context.local_gateway.number if self.context.local_gateway else 0
-        )
+        return process_name(self.config.node.name, self.context.secondary.number if self.context.secondary else 0)
 
     async def revoke_leases(self, has_ended: Callable[[str], bool]) -> None:
         """Free the node numbers of the gateways, chosen by name, that are known to have ended. A failure is logged."""

@@ -2,7 +2,7 @@
 
 | kind of member          | view        | serves gateways and storage nodes |
 | ----------------------- | ----------- | --------------------------------- |
-| single node             | all keys    | only its own local gateways              |
+| single node             | all keys    | only its own secondary processes              |
 | full node, follower     | all keys    | yes                               |
 | member without tables   | system keys | yes                               |
 | witness                 | none        | no                                |
@@ -43,7 +43,7 @@ from journal.callbacks import result_of
 from journal.configuration import Peer
 from journal.errors import HistoryDiffers
 from journal.event import Proposal, Verdict, Write
-from journal.remote.gateway_services import GatewayServices
+from journal.remote.sql_node_services import SqlNodeServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from journal.trusted_time import ClockReport, TrustedClock
 from storage.disk_room import DiskRoom
@@ -81,7 +81,7 @@ class Member(JournalPart):
 
     replica: Replica
     retention: Retention
-    gateway_services: GatewayServices | None = None
+    sql_node_services: SqlNodeServices | None = None
     reads: ReplicaReads | None = None
     slot_retention: SlotRetention | None = None
     committer: Committer | None = None
@@ -231,7 +231,7 @@ class Member(JournalPart):
 
         replica = self.replica
         endpoint = self.endpoint = self.context.open_endpoint()
-        self.gateway_services = GatewayServices(replica, endpoint)
+        self.sql_node_services = SqlNodeServices(replica, endpoint)
         serve_system_keys(endpoint, view)
         endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(replica.report(has_majority=self.has_joined)))
         MemberPort(replica, endpoint)
@@ -453,7 +453,7 @@ def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:
         joining=config.node.joins,
         witness=config.node.is_witness,
         has_tables=config.node.has_all_tables,
-        has_gateway=config.node.runs_sql,
+        runs_sql=config.node.runs_sql,
         window_us=config.limits.conflict_window_seconds * 1_000_000,
         window_keys_max=window_keys_max(config.limits),
         transaction_bytes_max=config.limits.transaction_bytes_max,

@@ -29,7 +29,7 @@ class MemberSql(SqlPart):
         assert view is not None
         self._replica = replica
         self._ahead = ReadAhead(view.store)
-        self._for_gateways = member.gateway_services
+        self._for_gateways = member.sql_node_services
         ids = replica.transaction_ids
         backend = Backend(
             view=view,

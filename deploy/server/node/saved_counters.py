@@ -20,7 +20,7 @@ FILE_NAME = "pg_stat"
 def save_counters(services: Services, directory: Path) -> None:
     """Write the counters to the data directory, unless the node is a stateless gateway. A failure is logged.
 
-    A local gateway leaves out the row writes, which its main process has counted too.
+    A secondary process leaves out the row writes, which its main process has counted too.
     """
     if services.backend.remote is None or services.region.main:
         counters = None if services.region.main else services.view.sizes.saved_writes(), services.sessions.counts

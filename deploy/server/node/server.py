@@ -14,7 +14,7 @@
 | stateless gateway              | `gateway_sql.GatewayClient` | `gateway_sql.GatewaySql` |
 
 With `processes`, the node also starts stateless gateways in processes of their own
-(`deploy.server.node.local_gateway_supervisor`).
+(`deploy.server.node.secondary_supervisor`).
 
 A node imports only the parts that it runs. No module outside this package knows how they are wired together.
 
@@ -57,9 +57,9 @@ from deploy.server.data.retention import Retention
 from deploy.server.data.scrub import Scrubber, scrub_problems
 from deploy.server.data.view_consumer import mark_damaged
 from deploy.server.data_directory import (
-    LOCAL_GATEWAYS_NAME,
     LOCK_NAME,
     SCRATCH_PREFIX,
+    SECONDARIES_NAME,
     VERIFY_PREFIX,
     lock,
     make_private,
@@ -79,11 +79,11 @@ from deploy.server.node.context import NodeContext, load_module, naming
 from deploy.server.node.erasure import Eraser, request_erasure
 from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.server.node.journal_part import JournalPart
-from deploy.server.node.local_gateway_messages import Setup
-from deploy.server.node.local_gateway_network import LocalNetwork
 from deploy.server.node.member import Member
 from deploy.server.node.memory import with_memory_shares
 from deploy.server.node.process import encryption_problems, kms_key_in_use
+from deploy.server.node.secondary_messages import Setup
+from deploy.server.node.secondary_network import LocalNetwork
 from deploy.server.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.server.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
@@ -104,7 +104,7 @@ from storage.view import StorageView
 if TYPE_CHECKING:
     from deploy.server.backup.archiver import Archiver
     from deploy.server.node.http import NodeHttpServer
-    from deploy.server.node.local_gateway_supervisor import LocalGateways
+    from deploy.server.node.secondary_supervisor import SecondaryProcesses
     from deploy.server.node.sql_part import SqlPart
     from frontend.services.node_state import Services
     from frontend.wire.handover import Client, PeerEndpoint
@@ -123,14 +123,14 @@ class Node:
             opens no port for clients: the service passes them (`adopt`). Its admin API is a Unix socket in
             `pg_socket_directory`.
         network: Replaces the host's network if `environment` is None.
-        local_gateway: Makes this a local gateway of another node. It then has no port for clients and no admin API.
+        secondary: Makes this a secondary process of another node. It then has no port for clients and no admin API.
         peers: In a fleet, the endpoints of the cluster in its other regions.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
         journal: The journal part, once `start` has been called.
         sql: The SQL part, or None if the node has none or has not got that far.
-        local_gateways: The node's local gateways, or None if it has none or has not got that far.
+        secondaries: The node's secondary processes, or None if it has none or has not got that far.
         http_port: The HTTP port, once started.
         http: None until the first HTTP connection.
     """
@@ -144,16 +144,16 @@ class Node:
         *,
         hosted_as: int = 0,
         network: Network | None = None,
-        local_gateway: Setup | None = None,
+        secondary: Setup | None = None,
         peers: tuple[PeerEndpoint, ...] = (),
     ) -> None:
         self._peers = peers
         limits = with_memory_shares(config.limits, config.node.processes)
         self.config = config = msgspec.structs.replace(config, limits=limits)
-        if local_gateway is not None and local_gateway.socket_directory is not None:
-            network = LocalNetwork(local_gateway.socket_directory)
+        if secondary is not None and secondary.socket_directory is not None:
+            network = LocalNetwork(secondary.socket_directory)
         elif config.node.processes > 1 and not config.node.members:
-            network = LocalNetwork(Path(config.node.data_directory, LOCAL_GATEWAYS_NAME))
+            network = LocalNetwork(Path(config.node.data_directory, SECONDARIES_NAME))
         self._faults = (
             Faults(Path(config.consensus.faults_file), config.node.peers) if config.consensus.faults_file else None
         )
@@ -162,12 +162,12 @@ class Node:
             environment or _environment(self._faults, network),
             self._fail,
             hosted_as,
-            local_gateway,
+            secondary,
         )
         self.stopped = asyncio.Event()
         self.fatal: BaseException | None = None
         self.sql: SqlPart | None = None
-        self.local_gateways: LocalGateways | None = None
+        self.secondaries: SecondaryProcesses | None = None
         self.http_port = 0
         self.http: NodeHttpServer | None = None
         self.loop_waiting = LoopLagMonitor()
@@ -257,7 +257,7 @@ class Node:
         began = time.perf_counter()
         access = load_access(config, self._peers)
         journal_of, sql_of = _import_parts(config)
-        if not (context.hosted_as or context.local_gateway or (directory / LOCK_NAME).exists()):
+        if not (context.hosted_as or context.secondary or (directory / LOCK_NAME).exists()):
             await _check_ports(config)
         directory.mkdir(0o700, parents=True, exist_ok=True)
         context.disk.measure()  # the first write may need the space of the ballast file
@@ -270,7 +270,7 @@ class Node:
             f"{VERIFY_PREFIX}*"
         ):  # `boreal data verify` was killed, and erasure would miss its copy
             shutil.rmtree(left, ignore_errors=True)
-        self._prepare_local_gateways_directory()
+        self._prepare_secondaries_directory()
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
         context.peer_tls = _peer_tls(config.node, is_hosted=bool(context.hosted_as))
         if self._faults is not None:
@@ -308,7 +308,7 @@ class Node:
         if journal.placer is not None:
             context.spawn(_sweep_scratch_directories(directory))
         url = ""
-        if context.local_gateway is None:
+        if context.secondary is None:
             url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
             control.open(url)
             self._closing.callback(control.close)
@@ -327,14 +327,14 @@ class Node:
         context.spawn(Eraser(journal, self.sql).run())
         context.spawn(context.scrubber.run())
         self._closing.push_async_callback(context.scrubber.close)
-        if self.local_gateways is not None:
-            await self.local_gateways.start()
+        if self.secondaries is not None:
+            await self.secondaries.start()
         self._is_serving = True
         if config.local_ca_directory is not None:
             context.spawn(self._renew_certificates())
         context.spawn(self.memory.run())
         context.spawn(
-            self.history.run(lambda: read_counters(journal.position, self.services, self.local_gateway_samples()))
+            self.history.run(lambda: read_counters(journal.position, self.services, self.secondary_samples()))
         )
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
@@ -349,9 +349,9 @@ class Node:
             return self._context.may_upload
         return self.replica.is_leader or self._draining  # the next leader may be stopping too
 
-    def _prepare_local_gateways_directory(self) -> None:
-        """Delete what the local gateways of a killed node have left, which erasure would miss. Raises OSError."""
-        directory = self._context.directory / LOCAL_GATEWAYS_NAME
+    def _prepare_secondaries_directory(self) -> None:
+        """Delete what the secondary processes of a killed node have left, which erasure would miss. Raises OSError."""
+        directory = self._context.directory / SECONDARIES_NAME
         if directory.exists():
             shutil.rmtree(directory)
         if self.config.node.processes > 1:
@@ -361,14 +361,14 @@ class Node:
     async def _serve_sql(self, sql: SqlPart) -> str:
         """Start accepting clients, and return the result of `SqlPart.listen`."""
         node = self.config.node
-        if not node.members or node.processes > 1:  # the local gateways of a killed node have died with it
+        if not node.members or node.processes > 1:  # the secondary processes of a killed node have died with it
             await self.journal.revoke_leases(lambda name: not node.members or name.startswith(f"{node.name}/"))
         pg_host = await sql.listen(self._admission, self._tls)
         sql.run()
         if node.processes > 1:
-            from deploy.server.node.local_gateway_supervisor import LocalGateways
+            from deploy.server.node.secondary_supervisor import SecondaryProcesses
 
-            self.local_gateways = LocalGateways(self.journal, sql)
+            self.secondaries = SecondaryProcesses(self.journal, sql)
         return pg_host
 
     async def stop(self, *, has_quorum: bool = True) -> None:
@@ -391,9 +391,7 @@ class Node:
         if self.http is not None:
             await self.http.drain()
         if self.sql is not None:
-            await asyncio.gather(
-                self.sql.drain(), *([self.local_gateways.stop()] if self.local_gateways is not None else [])
-            )
+            await asyncio.gather(self.sql.drain(), *([self.secondaries.stop()] if self.secondaries is not None else []))
             await self.sql.save_statistics()
             if has_quorum:
                 await self.sql.commit_local_state()
@@ -420,8 +418,8 @@ class Node:
             return
         self._admission.access = access
         self._use_tls(tls)
-        if self.local_gateways is not None:
-            self.local_gateways.send("reload")
+        if self.secondaries is not None:
+            self.secondaries.send("reload")
         logger.info("reloaded certificates and access rules; changes to other settings require a restart")
 
     def _use_tls(self, tls: ServerTls | None) -> None:
@@ -444,8 +442,8 @@ class Node:
         except BorealError as error:
             logger.error("could not renew the certificates of the local CA: %s", error)
         else:
-            if self.local_gateways is not None:
-                self.local_gateways.send("reload certificate")
+            if self.secondaries is not None:
+                self.secondaries.send("reload certificate")
 
     async def abandon(self) -> None:
         """Release all resources without draining. Used after a fatal error and in crash tests."""
@@ -513,9 +511,9 @@ class Node:
 
     # ── status ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def local_gateway_samples(self) -> list[Samples]:
-        """Return the metrics of the local gateways, which are up to a second old."""
-        return self.local_gateways.samples() if self.local_gateways is not None else []
+    def secondary_samples(self) -> list[Samples]:
+        """Return the metrics of the secondary processes, which are up to a second old."""
+        return self.secondaries.samples() if self.secondaries is not None else []
 
     @property
     def login_count(self) -> int:
@@ -612,12 +610,14 @@ class Node:
             *problems_of(status, certificate_expiry_times(config), backup),
         ]
         status.problems += self.memory.problems()
-        if self.local_gateways is not None:
-            status.sessions += round(total(self.local_gateway_samples(), "boreal_sessions"))
-            status.transactions_open += round(total(self.local_gateway_samples(), "boreal_transactions_open"))
-            if status.ready and (missing := self.local_gateways.missing):
+        if self.secondaries is not None:
+            status.sessions += round(total(self.secondary_samples(), "boreal_sessions"))
+            status.transactions_open += round(total(self.secondary_samples(), "boreal_transactions_open"))
+            if status.ready and (missing := self.secondaries.missing):
                 numbers = ", ".join(map(str, missing))
-                status.problems.append(f"These local gateways take no new clients: {numbers}. The log has the reason.")
+                status.problems.append(
+                    f"These secondary processes take no new clients: {numbers}. The log has the reason."
+                )
         return status
 
     async def _diagnostic_state(self) -> Picture:

@@ -30,10 +30,10 @@ from deploy.server.node.auth_config import password_use, read_mappings, read_rul
 from deploy.server.node.context import keep_running, load_module, naming
 from deploy.server.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.server.node.journal_part import JournalPart
-from deploy.server.node.local_gateway_messages import process_name
 from deploy.server.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE, VECTOR_INDEX_SHARE
 from deploy.server.node.process import load_tracing
 from deploy.server.node.saved_counters import load_counters, save_counters
+from deploy.server.node.secondary_messages import process_name
 from deploy.server.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
 from frontend.columnar.files import ColumnFiles
@@ -78,7 +78,7 @@ from frontend.wire.tls import ServerTls
 from journal.channel import Kind
 from journal.configuration import Peer
 from journal.proposals.transaction_ids import TransactionIds
-from journal.remote.gateway_services import JOB_LEASE_SECONDS, JobLease
+from journal.remote.sql_node_services import JOB_LEASE_SECONDS, JobLease
 from journal.system import SOCKET_PATH_BYTES_MAX
 from storage.catalog.objects import Locale
 from storage.local.write_spill import Overflow
@@ -137,10 +137,10 @@ class SqlPart(ABC):
         self.usage_saver = UsageSaver(services.usage)
         self.warm_up = WarmUp(services.planner, context.directory / RECENT_STATEMENTS_NAME)
         self.load_statistics(context.directory)
-        if (local_gateway := context.local_gateway) is not None:
+        if (secondary := context.secondary) is not None:
             self.warm_up.load(context.directory.parent.parent)  # that of the main process
-            services.started_us, services.region.main = local_gateway.started_us, self.config.node.name
-        count = self.config.node.processes if local_gateway is None else local_gateway.process_count
+            services.started_us, services.region.main = secondary.started_us, self.config.node.name
+        count = self.config.node.processes if secondary is None else secondary.process_count
         services.region.siblings = {process_name(self.config.node.name, each) for each in range(count)} - {journal.name}
         if count > 1:
             services.region.is_sibling = services.slots.is_sibling = self._is_sibling
@@ -161,13 +161,13 @@ class SqlPart(ABC):
     @property
     def _is_single_node(self) -> bool:
         """Check whether this is a process of a node that is in no cluster."""
-        local_gateway = self.context.local_gateway
-        return not self.config.node.members if local_gateway is None else local_gateway.socket_directory is not None
+        secondary = self.context.secondary
+        return not self.config.node.members if secondary is None else secondary.socket_directory is not None
 
     def _is_sibling(self, node_id: int) -> bool:
         """Check whether a node number is that of another process of this node."""
-        local_gateway, services = self.context.local_gateway, self.services
-        if local_gateway is not None and node_id == local_gateway.main_node_id:
+        secondary, services = self.context.secondary, self.services
+        if secondary is not None and node_id == secondary.main_node_id:
             return True
         return holder_in(services.view, self.config.node.region, node_id) in services.region.siblings
 
@@ -208,7 +208,7 @@ class SqlPart(ABC):
 
     def _build_services(self, backend: Backend, workers: WorkerPool, watchdog: Watchdog, has_tls: bool) -> Services:
         config, node, limits, directory = self.config, self.config.node, self.config.limits, self.context.directory
-        reserve_bytes = (self.context.local_gateway or self.context.disk).reserve_bytes
+        reserve_bytes = (self.context.secondary or self.context.disk).reserve_bytes
         overflow = Overflow(
             directory / "transactions",
             limits.transaction_bytes_max,
@@ -322,7 +322,7 @@ class SqlPart(ABC):
         )
         self.revocations = Revocations(self.listener, self.services.view)
         self.context.closing.push_async_callback(self.listener.drain, 0.0)
-        if self.context.hosted_as or self.context.local_gateway is not None:
+        if self.context.hosted_as or self.context.secondary is not None:
             self.port = config.ports.pg_port
         else:
             with naming("pg_port", config.ports.pg_port):
@@ -339,7 +339,7 @@ class SqlPart(ABC):
 
     async def _listen_locally(self, listener: Listener) -> str:
         """Listen on the Unix socket and return its directory, or "" if there is no socket."""
-        if self.context.local_gateway is not None or (path := _unix_socket_path(self.config, self.port)) is None:
+        if self.context.secondary is not None or (path := _unix_socket_path(self.config, self.port)) is None:
             return ""
         with naming("pg_socket_directory", str(path.parent)):
             await listener.start_unix(str(path))
@@ -351,8 +351,8 @@ class SqlPart(ABC):
 
         All but trusted logins take this path, so that they see every revocation, and so that timing does not reveal
         which roles and databases exist. If the node cannot confirm that its catalog is current, the login uses the
-        local catalog, because AS OF reads also need a login. The local gateways of a single node make no exception for
-        trusted logins, because the node would make none without local gateways.
+        local catalog, because AS OF reads also need a login. The secondary processes of a single node make no exception
+        for trusted logins, because the node would make none without secondary processes.
         """
         catalog, reads = self.services.view.catalogs.first, self.services.backend.reads
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
@@ -416,7 +416,7 @@ class SqlPart(ABC):
         while True:
             self._keep_number()
             self._clean_up_after_members()
-            if self.is_in_charge():  # a node that is alone may have had local gateways before
+            if self.is_in_charge():  # a node that is alone may have had secondary processes before
                 expiry.poll()
                 services.slots.disown_all(partial(has_left, services.view))
             self._keep_conflicts_since(services.oldest_changing_snapshot())
@@ -494,10 +494,10 @@ class SqlPart(ABC):
             await self.listener.drain(self.config.lifecycle.drain_seconds)
 
     def load_statistics(self, directory: Path) -> None:
-        """Add the statistics that an earlier process or a local gateway has saved, and delete their files."""
+        """Add the statistics that an earlier process or a secondary process has saved, and delete their files."""
         self.services.statement_statistics.load(directory / STATEMENTS_NAME)
         load_counters(self.services, directory)
-        self.warm_up.load(directory)  # This file stays, for local gateways and for a start after a crash.
+        self.warm_up.load(directory)  # This file stays, for secondary processes and for a start after a crash.
 
     async def save_statistics(self) -> None:
         """Save the usage and the statistics, after `drain`."""

@@ -3,8 +3,8 @@
     local    this node holds the leader lease or a read lease, so its own log has every commit
     index    ask a member with a lease how far to read, with one request for all waiting reads
 
-A stateless gateway asks its member, which answers by one of these paths (`RemoteReads`). A local gateway of a
-single node only waits for its feed if it is behind its main process (`LocalGatewayReads`).
+A stateless gateway asks its member, which answers by one of these paths (`RemoteReads`). A secondary process of a
+single node only waits for its feed if it is behind its main process (`SecondaryProcessReads`).
 """
 
 from __future__ import annotations
@@ -87,12 +87,12 @@ class RemoteReads:
         self._client.barrier(lambda verdict: done(None if verdict is None else read_error(verdict)), accept=accept)
 
 
-class LocalGatewayReads(RemoteReads):
-    """The same for a local gateway of a single node. Its switch is `shared_position`.
+class SecondaryProcessReads(RemoteReads):
+    """The same for a secondary process of a single node. Its switch is `shared_position`.
 
     Args:
         position: Shared memory with the position of the main process's storage view. That process stores it before it
-            tells a client or a local gateway of the commit, so a local gateway that has reached it has every
+            tells a client or a secondary process of the commit, so a secondary process that has reached it has every
             acknowledged commit.
     """
 

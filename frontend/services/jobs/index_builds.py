@@ -13,7 +13,7 @@ short transaction, however long the whole build takes.
 takes a row lock, and queues for it like a client's UPDATE.
 
 **Which node builds.** A leader that serves SQL builds, because it has the shortest interval between snapshot and
-COMMIT. Otherwise the holder of the job lease does (`journal.remote.gateway_services`). If there is neither (the leader
+COMMIT. Otherwise the holder of the job lease does (`journal.remote.sql_node_services`). If there is neither (the leader
 is a witness), the job stalls, and any node takes it over after `GONE_SECONDS`. If two nodes do so,
 their batches write the same job row and one of them is aborted. No batch is applied twice, and the aborted node leaves
 the job to the other.

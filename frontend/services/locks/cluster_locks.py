@@ -12,7 +12,7 @@ reads them from the storage view on demand.
 **Node failure.** A node with tickets writes a heartbeat every `RENEWAL_SECONDS`. If none arrives for `GONE_SECONDS`,
 any other node revokes its tickets. A node that has been unable to commit a heartbeat for `CUT_OFF_SECONDS`, which is
 shorter, has terminated the sessions that held them by then. Both intervals are measured with monotonic clocks. The
-processes of a single node need neither, because the main process ends the lease of a local gateway that has died.
+processes of a single node need neither, because the main process ends the lease of a secondary process that has died.
 
 **Fencing.** If the timeouts fire late because a machine was paused, the journal decides. The event that revokes a
 ticket lists the ticket number among its catalog changes, and every transaction of a session lists the session's tickets

@@ -9,9 +9,9 @@ holder's link ends, which is at most `SILENT_SECONDS` for a node that has stoppe
 Rows are leased only if no other node has asked for them for `PAUSE_SECONDS_MIN`. The manager's own sessions do not ask,
 and are noticed only by their recalls. Each recall therefore doubles the pause before the next lease.
 
-**Joint leases.** On a single node, a table that several processes write is leased to all local gateways that ask. The
-manager then claims each of its rows (`frontend.transaction.row_claims`) before it enters the lock table, and until the
-first `sweep` after it has left. A request waits only for the reports of the holders that have a conflicting claim.
+**Joint leases.** On a single node, a table that several processes write is leased to all secondary processes that ask.
+The manager then claims each of its rows (`frontend.transaction.row_claims`) before it enters the lock table, and until
+the first `sweep` after it has left. A request waits only for the reports of the holders that have a conflicting claim.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ class RegionLocks(LockServer[Channel, _Message]):
         region.serve(REPORTED, self._on_message)
 
     def use_claims(self, claims: RowClaims) -> None:
-        """Allow joint leases. Call this in each process of a single node, before a local gateway takes any lock."""
+        """Allow joint leases. Call this in each process of a single node, before a secondary process takes any lock."""
         self._granted.claims = claims
 
     def table_for(self, requester: Requester) -> LockTable:

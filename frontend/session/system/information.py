@@ -706,7 +706,7 @@ class SessionInformation:
 
     @runs_in_node
     def node_table_activity(self, table: Table) -> TableActivity:
-        """Implement `table_activity` in a local gateway."""
+        """Implement `table_activity` in a secondary process."""
         return node_statistics.table_activity(self._client, table)
 
     def column_values(self, table: Table) -> Iterator[ColumnValues]:

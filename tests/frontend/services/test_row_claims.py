@@ -1,7 +1,7 @@
 """Under joint leases, no two transactions hold conflicting locks, each sees the earlier holders, and every wait ends.
 
-Method: the real lock code of a manager and three local gateways runs in one process, with so few words that rows share
-them. A seed orders the transactions' steps, the messages and the feeds, and kills a local gateway.
+Method: the real lock code of a manager and three secondary processes runs in one process, with so few words that rows
+share them. A seed orders the transactions' steps, the messages and the feeds, and kills a secondary process.
 """
 
 from __future__ import annotations

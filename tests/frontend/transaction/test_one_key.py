@@ -21,7 +21,7 @@ import psycopg
 import pytest
 from psycopg import pq
 
-from tests.deploy.server.node.test_local_gateways import sessions
+from tests.deploy.server.node.test_secondary_processes import sessions
 from tests.frontend.transaction.one_key import (
     SCHEMAS,
     STEPS,
@@ -47,14 +47,14 @@ SPACING = 4
 
 
 @pytest.fixture(
-    scope="module", params=["one node", "two regions", pytest.param("local gateways", marks=pytest.mark.slow)]
+    scope="module", params=["one node", "two regions", pytest.param("secondary processes", marks=pytest.mark.slow)]
 )
 def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
     """Yield nodes, and verify their indexes and constraints afterward."""
     with ExitStack() as stack:
         if request.param == "one node":
             started = [stack.enter_context(Server())]
-        elif request.param == "local gateways":
+        elif request.param == "secondary processes":
             started = [Server(workers="3")]
             started[0].module = "tests.joint_leases"
             stack.enter_context(started[0])

@@ -26,7 +26,7 @@ from journal.raft.transport import RECORD_FORMAT
 from journal.remote import client as client_module
 from journal.remote import commits, links
 from journal.remote.client import JournalClient
-from journal.remote.gateway_services import GatewayServices
+from journal.remote.sql_node_services import SqlNodeServices
 from loadtest.target import free_port
 from storage import maintenance
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
@@ -76,7 +76,7 @@ class Storage:
         self.view = view = StorageView(path / f"member-{seed}", bounds=member_keys, cache_bytes=1 << 20)
         self.replica.subscribe(view.apply, 0)
         serve_system_keys(endpoint, view)
-        GatewayServices(self.replica, endpoint)
+        SqlNodeServices(self.replica, endpoint)
         self.lender = RangeLender(
             endpoint, self.replica.lifetime, path / "lent", lambda bounds: view if view.bounds.covers(bounds) else None
         )

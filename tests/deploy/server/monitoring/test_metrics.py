@@ -181,7 +181,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
         archiver=None,
         scrubber=SimpleNamespace(places=[]),
         retention=None,
-        local_gateways=None,
+        secondaries=None,
         memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),
         disk=SimpleNamespace(total_bytes=100, free_bytes=20, room_bytes=-5, seconds_until_full=None),
         is_ready=True,

@@ -1,7 +1,7 @@
-"""Local gateways work without asking their main process, and give the same results.
+"""Secondary processes work without asking their main process, and give the same results.
 
 Method: real nodes. A statement that ends while the main process is stopped cannot have waited for it. PostgreSQL
-judges interleavings, and `tests.checker` a history during which a local gateway is killed.
+judges interleavings, and `tests.checker` a history during which a secondary process is killed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from tests.cluster.chaos.judgement import read_all
 from tests.cluster.chaos.recorder import Recorder
 from tests.cluster.chaos.sessions import PsycopgSession
 from tests.compat.test_interleavings import cases, transcript
-from tests.deploy.server.node.test_local_gateways import eventually, sessions, value, workers_of
+from tests.deploy.server.node.test_secondary_processes import eventually, sessions, value, workers_of
 from tests.oracle import Oracle
 from tests.server import Server
 from tests.tiers import FUZZ
@@ -76,7 +76,7 @@ def test_direct_reads(off: str) -> None:
 
 
 @pytest.mark.release
-def test_corruption_that_a_local_gateway_finds_stops_the_node() -> None:
+def test_corruption_that_a_secondary_process_finds_stops_the_node() -> None:
     with Server(workers="2") as node:
         with node.connect() as connection:
             connection.execute(f"{_TABLE}; ANALYZE t".encode())
@@ -92,7 +92,7 @@ def test_corruption_that_a_local_gateway_finds_stops_the_node() -> None:
                 other.execute("SELECT sum(length(v)) FROM t")
         assert node.process is not None
         assert node.process.wait() == EXIT_VIEW
-        assert "local gateway 1 found corruption" in node.log.read_text()
+        assert "secondary process 1 found corruption" in node.log.read_text()
 
 
 @contextmanager
@@ -144,7 +144,7 @@ def test_interleaving(node: Server, oracle: Oracle, steps: list[tuple[int, str]]
 
 
 @pytest.mark.fuzz
-def test_history_with_a_killed_local_gateway(node: Server) -> None:
+def test_history_with_a_killed_secondary_process(node: Server) -> None:
     recorder, keys, count = Recorder(), Keys(math.inf, time.monotonic), 3000 if FUZZ else 300
     places, victims = [NodePlace("node", "", False, node.port, node.port, node.port)], workers_of(node)[:1]
 

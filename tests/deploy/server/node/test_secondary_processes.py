@@ -2,7 +2,7 @@
 
 Method: run real nodes with three processes. Connections that are opened one after another go to different processes,
 which the node number in their process IDs shows. Expected results are those of PostgreSQL, where all sessions share one
-server. `LOCAL_GATEWAY=1` (tests/server.py) also runs the compatibility suite through workers.
+server. `SECONDARY_PROCESS=1` (tests/server.py) also runs the compatibility suite through workers.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ def workers_of(node: Server) -> list[psutil.Process]:
     found = []
     for child in psutil.Process(node.pid).children():
         with suppress(psutil.Error):
-            if "local_gateway_process" in " ".join(child.cmdline()):
+            if "secondary_process" in " ".join(child.cmdline()):
                 found.append(child)
     return found
 
@@ -116,7 +116,7 @@ def kill_workers(node: Server) -> None:
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
     started = Server(workers=str(COUNT), connections_max=str(CONNECTIONS_MAX), audit_log="true")
-    started.module = "tests.long_timeouts_local_gateway_process"
+    started.module = "tests.long_timeouts_secondary_process"
     with started:
         yield started
         assert "Traceback" not in started.log.read_text()
@@ -596,7 +596,7 @@ def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
         with node.connect() as connection:
             assert number_of(connection) == 1
         eventually(lambda: has_ended(worker) and not metric(node, "boreal_local_gateways_missing"))
-        assert "local gateway 1 has hung" in node.log.read_text()
+        assert "secondary process 1 has hung" in node.log.read_text()
 
 
 @pytest.mark.parametrize("pause_seconds", [2, pytest.param(8, marks=pytest.mark.release)])

@@ -11,9 +11,9 @@ import asyncio
 import pytest
 
 from journal.proposals.transaction_ids import node_of_transaction
-from journal.remote import gateway_services
-from journal.remote.gateway_services import GatewayServices, JobLease
+from journal.remote import sql_node_services
 from journal.remote.messages import SQL_MEMBERS, TRANSACTION_ID
+from journal.remote.sql_node_services import JobLease, SqlNodeServices
 from tests.journal.cluster import Gates, run
 from tests.journal.remote.ports import PortCluster
 
@@ -21,10 +21,10 @@ FULL_NODE = 2
 
 
 def test_one_node_is_in_charge_through_failures(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gateway_services, "JOB_LEASE_SECONDS", 0.5)
-    monkeypatch.setattr(gateway_services, "_ASK_SECONDS", 0.02)
+    monkeypatch.setattr(sql_node_services, "JOB_LEASE_SECONDS", 0.5)
+    monkeypatch.setattr(sql_node_services, "_ASK_SECONDS", 0.02)
     cluster = PortCluster(3)
-    services: dict[int, GatewayServices] = {}
+    services: dict[int, SqlNodeServices] = {}
     leases: dict[str, JobLease] = {}
     asked = [0]
 
@@ -50,8 +50,8 @@ def test_one_node_is_in_charge_through_failures(monkeypatch: pytest.MonkeyPatch)
     async def work() -> None:
         cluster.regions = dict.fromkeys(range(3), "north")
         for number in range(3):
-            replica = await cluster.start(number, has_gateway=number == FULL_NODE)
-            services[number] = GatewayServices(replica, cluster.endpoints[number])
+            replica = await cluster.start(number, runs_sql=number == FULL_NODE)
+            services[number] = SqlNodeServices(replica, cluster.endpoints[number])
         endpoints = {name: cluster.endpoint(name, "north") for name in ("g1", "g2")}
         leases.update({name: JobLease(each, lambda: cluster.peer(asked[0])) for name, each in endpoints.items()})
         tasks = [asyncio.create_task(lease.run()) for lease in leases.values()]

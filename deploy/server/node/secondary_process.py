@@ -1,4 +1,4 @@
-"""A local gateway: a stateless gateway that opens no port for clients, and gets them from the main process."""
+"""A secondary process: a stateless gateway that opens no port for clients, and gets them from the main process."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ import sys
 
 import uvloop
 
-from deploy.server.monitoring.metrics import local_gateway_samples
+from deploy.server.monitoring.metrics import secondary_samples
 from deploy.server.node.exit_status import EXIT_FAILURE, EXIT_VIEW
-from deploy.server.node.local_gateway_messages import REPORT_SECONDS, Report, Setup, SharedMemory
 from deploy.server.node.process import prepare_process, tune_garbage_collection
+from deploy.server.node.secondary_messages import REPORT_SECONDS, Report, Setup, SharedMemory
 from deploy.server.node.server import Node
 from frontend.offload.channel import PICKLE, Channel
 from journal.errors import BorealError
@@ -23,21 +23,21 @@ logger = logging.getLogger(__name__)
 
 
 def main(parent: int) -> None:
-    """Run a local gateway of the process `parent` until SIGTERM or a fatal error, and exit."""
+    """Run a secondary process of the process `parent` until SIGTERM or a fatal error, and exit."""
     from journal.system.linux import exit_with_parent
 
     exit_with_parent(parent)
     channel = Channel.to_parent(PICKLE)
     setup: Setup = channel.read()[0]
     channel.socket.setblocking(False)
-    prepare_process(setup.config, local_gateway=setup.number)
+    prepare_process(setup.config, secondary=setup.number)
     status = uvloop.run(_run(setup, channel))
     channel.socket.detach()  # the main process kills a gateway whose channel is closed, and would not learn its status
     sys.exit(status)
 
 
 async def _run(setup: Setup, channel: Channel) -> int:
-    node, loop = Node(setup.config, local_gateway=setup), asyncio.get_running_loop()
+    node, loop = Node(setup.config, secondary=setup), asyncio.get_running_loop()
     try:
         await node.start()
     except (BorealError, OSError) as error:
@@ -46,12 +46,12 @@ async def _run(setup: Setup, channel: Channel) -> int:
     tune_garbage_collection()
     loop.add_signal_handler(signal.SIGTERM, node.stopped.set)
     loop.add_signal_handler(signal.SIGHUP, node.reload)
-    local_gateway = _LocalGateway(node, setup, channel)
+    secondary = _SecondaryProcess(node, setup, channel)
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(local_gateway.follow_orders()), group.create_task(local_gateway.keep_reporting())]
+        tasks = [group.create_task(secondary.follow_orders()), group.create_task(secondary.keep_reporting())]
         await node.stopped.wait()
         if node.fatal is None:
-            local_gateway.report()  # so that no more clients come
+            secondary.report()  # so that no more clients come
             await node.stop()
         for task in tasks:
             task.cancel()
@@ -60,8 +60,8 @@ async def _run(setup: Setup, channel: Channel) -> int:
     return 0 if node.fatal is None else EXIT_FAILURE
 
 
-class _LocalGateway:
-    """A started local gateway's end of the channel to the main process."""
+class _SecondaryProcess:
+    """A started secondary process's end of the channel to the main process."""
 
     def __init__(self, node: Node, setup: Setup, channel: Channel) -> None:
         assert node.listener is not None
@@ -113,4 +113,4 @@ class _LocalGateway:
         """Send the state and the metrics, unless the main process has not read the earlier ones."""
         node = self._node
         self._share_count(len(self._listener.connections))  # failed logins have not updated it
-        self._channel.offer(Report(node.is_ready and not node.stopped.is_set(), *local_gateway_samples(node)))
+        self._channel.offer(Report(node.is_ready and not node.stopped.is_set(), *secondary_samples(node)))

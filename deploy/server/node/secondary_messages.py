@@ -1,4 +1,4 @@
-"""What a node's main process and its local gateways tell each other, in messages and in shared memory."""
+"""What a node's main process and its secondary processes tell each other, in messages and in shared memory."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Order = Literal["client", "reload", "reload certificate"]
 
 
 class Setup(NamedTuple):
-    """The first message to a local gateway.
+    """The first message to a secondary process.
 
     Attributes:
         number: From 1. The main process has 0.
@@ -49,7 +49,7 @@ class Setup(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What a local gateway sends every `REPORT_SECONDS`, once started. It gets new clients only if it `is_ready`."""
+    """What a secondary process sends every `REPORT_SECONDS`, once started. It gets new clients only if it `is_ready`."""
 
     is_ready: bool
     counters: Samples
@@ -57,7 +57,7 @@ class Report(NamedTuple):
 
 
 def process_name(node_name: str, number: int) -> str:
-    """Return the name of one of a node's processes. No node has that of a local gateway, because of the slash."""
+    """Return the name of one of a node's processes. No node has that of a secondary process, because of the slash."""
     return f"{node_name}/{number}" if number else node_name
 
 
@@ -67,7 +67,7 @@ class SharedMemory:
     Attributes:
         position: One element: the journal position of the main process's storage view, if that has the tables.
         sessions: By process number, the authenticated connections.
-        balances: By process number, the local gateway's open connections minus all that it has received. Adding all
+        balances: By process number, the secondary process's open connections minus all that it has received. Adding all
             that were sent to it gives its load, including the connections that it has not received yet.
     """
 

@@ -1,4 +1,4 @@
-"""The main process as the only storage node of its local gateways. It answers what they cannot read from its files."""
+"""The main process as the only storage node of its secondary processes. It answers what they cannot read from its files."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Hashable, Sequence
 
 from deploy.server.node.journal_part import JournalPart
-from deploy.server.node.local_gateway_messages import SharedMemory
+from deploy.server.node.secondary_messages import SharedMemory
 from journal.configuration import Peer
 from journal.errors import NodeFatal
 from journal.event import Event
@@ -17,7 +17,7 @@ from storage.view import StorageView
 
 
 def one_range(main: Peer, region: str) -> RangeMap:
-    """Return a local gateway's range map. It is not in the journal, so nothing remains of it when the node stops."""
+    """Return a secondary process's range map. It is not in the journal, so nothing remains of it when the node stops."""
     record = StorageNodeRecord(main.name, region, main.host, main.port)
     return RangeMap([KeyRange(FIRST_KEY, END_KEY, (RangeReplica(main.name, "serving"),))], [record])
 
@@ -25,11 +25,11 @@ def one_range(main: Peer, region: str) -> RangeMap:
 class WholeView:
     """Implements `storage.ranges.read_server.Replicas`, and serves reads until the node stops.
 
-    Create it after the SQL part, and before the journal part runs: it adds the local gateways' snapshots to the node's
-    own.
+    Create it after the SQL part, and before the journal part runs: it adds the secondary processes' snapshots to the
+    node's own.
     """
 
-    room_bytes = sys.maxsize  # the journal refuses writes when the disk is full, as it does without local gateways
+    room_bytes = sys.maxsize  # the journal refuses writes when the disk is full, as it does without secondary processes
 
     def __init__(self, journal: JournalPart, shared: SharedMemory) -> None:
         assert journal.view is not None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from deploy.server.node import local_gateway_process, local_gateway_supervisor
+from deploy.server.node import secondary_process, secondary_supervisor
 from deploy.tools.cli import main as cli
 from tests.long_timeouts import TIMEOUTS
 from tests.tiny_thresholds import replace_constants
@@ -11,10 +11,10 @@ from tests.tiny_thresholds import replace_constants
 def main(parent: int) -> None:
     """Run a worker of the process `parent`."""
     replace_constants(TIMEOUTS)
-    local_gateway_process.main(parent)
+    secondary_process.main(parent)
 
 
 if __name__ == "__main__":
     replace_constants(TIMEOUTS)
-    local_gateway_supervisor.PROCESS_MODULE = "tests.long_timeouts_local_gateway_process"
+    secondary_supervisor.PROCESS_MODULE = "tests.long_timeouts_secondary_process"
     cli.main()

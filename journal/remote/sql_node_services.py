@@ -25,7 +25,7 @@ _ASK_SECONDS = 0.5
 logger = logging.getLogger(__name__)
 
 
-class GatewayServices:
+class SqlNodeServices:
     """One member's answers to these requests. The constructor registers them with `endpoint`."""
 
     def __init__(self, replica: Replica, endpoint: Endpoint) -> None:
@@ -44,9 +44,9 @@ class GatewayServices:
         peers = [
             peer
             for peer in transport.peers
-            if transport.has_gateway_at(peer.name) and transport.region_of(peer.name) == region
+            if transport.runs_sql_at(peer.name) and transport.region_of(peer.name) == region
         ]
-        if transport.has_gateway and transport.region == region and (own := transport.own_membership()) is not None:
+        if transport.runs_sql and transport.region == region and (own := transport.own_membership()) is not None:
             peers.append(own.peer)
         return {peer.name: peer for peer in peers}
 
@@ -58,7 +58,7 @@ class GatewayServices:
                 wakes may have a quorum with the witness first, and its locks must reach the others later.
         """
         transport = self._replica.transport
-        serving = [peer for peer in transport.peers if transport.has_gateway_at(peer.name)]
+        serving = [peer for peer in transport.peers if transport.runs_sql_at(peer.name)]
         if includes_unknown and transport.is_multi_region():
             serving += [peer for peer in transport.peers if not (peer.witness or transport.region_of(peer.name))]
         return {peer.name: peer for peer in serving if transport.region_of(peer.name) != transport.region}
@@ -69,7 +69,7 @@ class GatewayServices:
 
     def _granting(self) -> list[Peer]:
         transport = self._replica.transport
-        return [peer for peer in transport.peers if not (peer.witness or transport.has_gateway_at(peer.name))]
+        return [peer for peer in transport.peers if not (peer.witness or transport.runs_sql_at(peer.name))]
 
     @property
     def leads_alone(self) -> bool:
@@ -87,7 +87,7 @@ class GatewayServices:
         now = self._monotonic()
         if not self._is_leading():
             reply(None)
-        elif self._replica.transport.has_gateway:
+        elif self._replica.transport.runs_sql:
             reply(False)
         elif channel is self._holder or now > self._held_until:
             self._holder, self._held_until = (channel, now + JOB_LEASE_SECONDS) if is_wanted else (None, 0.0)

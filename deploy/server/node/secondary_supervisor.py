@@ -1,15 +1,15 @@
-"""The main process's side of `processes`: starts the local gateways, deals clients to them, and restarts them.
+"""The main process's side of `processes`: starts the secondary processes, deals clients to them, and restarts them.
 
-    clients ──▶ main process: listener ──socket──▶ local gateway 1 … N-1, each a stateless gateway
+    clients ──▶ main process: listener ──socket──▶ secondary process 1 … N-1, each a stateless gateway
                      │ its own sessions                 │ commits, contended row locks
                      ▼                                  │
                 journal and storage view ◀──────────────┘
 
 A new connection goes to the process that has the fewest, before a byte of it is read. The main process wins a tie,
-because it is the fastest. It also takes the connections that a silent or busy local gateway cannot.
+because it is the fastest. It also takes the connections that a silent or busy secondary process cannot.
 
-The processes are one region (`frontend.services.region`), which shares locks, signals and activity. A local gateway has
-no state that must outlive it. Its directory is inside the data directory, and so is encrypted with it.
+The processes are one region (`frontend.services.region`), which shares locks, signals and activity. A secondary process
+has no state that must outlive it. Its directory is inside the data directory, and so is encrypted with it.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ from pathlib import Path
 
 from deploy.server.config import MemberSetting
 from deploy.server.data.erasure import load_finished, requested_us
-from deploy.server.data_directory import LOCAL_GATEWAYS_NAME
+from deploy.server.data_directory import SECONDARIES_NAME
 from deploy.server.monitoring.samples import Samples
 from deploy.server.node.client import Client
 from deploy.server.node.client_tls import certificate_files
 from deploy.server.node.exit_status import EXIT_VIEW
 from deploy.server.node.journal_part import JournalPart
-from deploy.server.node.local_gateway_messages import REPORT_SECONDS, Order, Report, Setup, SharedMemory, process_name
-from deploy.server.node.local_gateway_tables import WholeView
 from deploy.server.node.member import Member
+from deploy.server.node.secondary_messages import REPORT_SECONDS, Order, Report, Setup, SharedMemory, process_name
+from deploy.server.node.secondary_tables import WholeView
 from deploy.server.node.sql_part import SqlPart
 from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
@@ -49,30 +49,30 @@ from storage.encoding.versions import DamagedView
 logger = logging.getLogger(__name__)
 
 SILENT_REPORTS = 3
-"""A local gateway that has missed this many reports gets no new clients."""
+"""A secondary process that has missed this many reports gets no new clients."""
 HUNG_REPORTS = 60
-"""A local gateway that has missed this many reports is killed. Counting ignores a pause of the main process."""
+"""A secondary process that has missed this many reports is killed. Counting ignores a pause of the main process."""
 START_REPORTS = 120
 """The same before its first report."""
-PROCESS_MODULE = "deploy.server.node.local_gateway_process"
+PROCESS_MODULE = "deploy.server.node.secondary_process"
 RESTART_SECONDS = (0.1, 30.0)
 """The (first, longest) delay before a restart. It doubles with each failure in a row."""
 HEALTHY_SECONDS = 10.0
-"""A local gateway that has served for this long ends a series of failures."""
+"""A secondary process that has served for this long ends a series of failures."""
 STOP_SECONDS_MAX = 30.0
-"""How long a local gateway may take to exit, in addition to `drain_seconds`."""
+"""How long a secondary process may take to exit, in addition to `drain_seconds`."""
 
 
-class LocalGatewayFailed(BorealError):
-    """A local gateway could not start with its node."""
+class SecondaryProcessFailed(BorealError):
+    """A secondary process could not start with its node."""
 
     sqlstate = "58000"
     next_step = "The log has the reason. Correct that, or start the node with fewer processes."
 
 
 @dataclass(eq=False)
-class _LocalGateway:
-    """One local gateway's place, which is filled by one process after another.
+class _SecondaryProcess:
+    """One secondary process's place, which is filled by one process after another.
 
     Attributes:
         report: The last one of the current process, or None before its first.
@@ -93,11 +93,11 @@ class _LocalGateway:
         return self.report is not None and self.report.is_ready and self.missed_count < SILENT_REPORTS
 
 
-class LocalGateways:
-    """The local gateways of a node whose SQL part is listening. Create it before the journal part runs.
+class SecondaryProcesses:
+    """The secondary processes of a node whose SQL part is listening. Create it before the journal part runs.
 
     Attributes:
-        restarts_count: How many local gateways have ended while the node was not stopping.
+        restarts_count: How many secondary processes have ended while the node was not stopping.
     """
 
     def __init__(self, journal: JournalPart, sql: SqlPart) -> None:
@@ -107,9 +107,9 @@ class LocalGateways:
         self._sql = sql
         self._listener = sql.listener
         self._context = context = journal.context
-        self._directory = context.directory / LOCAL_GATEWAYS_NAME
+        self._directory = context.directory / SECONDARIES_NAME
         count = context.config.node.processes
-        self._gateways = [_LocalGateway(number, self._directory / str(number)) for number in range(1, count)]
+        self._secondaries = [_SecondaryProcess(number, self._directory / str(number)) for number in range(1, count)]
         self._tasks: list[asyncio.Task[None]] = []
         self._ended_counters: Counter[tuple[str, ...]] = Counter()
         self._is_stopping = False
@@ -127,13 +127,13 @@ class LocalGateways:
             WholeView(journal, self._shared)
 
     def _new_memory(self, size_bytes: int) -> Path:
-        descriptor = os.memfd_create("local gateways")
+        descriptor = os.memfd_create("secondary processes")
         self._context.closing.callback(os.close, descriptor)
         os.ftruncate(descriptor, size_bytes)
         return Path(f"/proc/{os.getpid()}/fd/{descriptor}")
 
     async def _after_commits(self, callback: Callable[[], None]) -> None:
-        """Wait for the last commits of a local gateway that has died. The next holders of its locks would conflict."""
+        """Wait for the last commits of a secondary process that has died. The next holders of its locks would conflict."""
         assert isinstance(self._journal, Member)
         if not self._is_stopping:
             await self._journal.replica.commit_nothing()
@@ -142,94 +142,98 @@ class LocalGateways:
     # ── starting and stopping ──────────────────────────────────────────────────────────────────────────────────────
 
     async def start(self) -> None:
-        """Start the gateways. Wait for them, unless the node lacks a quorum or disk space, which they need to start.
+        """Start the processes. Wait for them, unless the node lacks a quorum or disk space, which they need to start.
 
         Raises:
-            LocalGatewayFailed: One of them has exited or hung instead.
+            SecondaryProcessFailed: One of them has exited or hung instead.
         """
         self._context.closing.callback(self._kill_all)
-        self._tasks = [self._context.spawn(self._supervise(gateway)) for gateway in self._gateways]
+        self._tasks = [self._context.spawn(self._supervise(secondary)) for secondary in self._secondaries]
         if self._journal.has_joined and not self._journal.waiting_for:
-            for gateway in self._gateways:
-                await gateway.has_tried.wait()
-                if gateway.report is None and self._journal.has_joined:
-                    raise LocalGatewayFailed(f"local gateway {gateway.number} could not start")
+            for secondary in self._secondaries:
+                await secondary.has_tried.wait()
+                if secondary.report is None and self._journal.has_joined:
+                    raise SecondaryProcessFailed(f"secondary process {secondary.number} could not start")
 
     async def stop(self) -> None:
-        """Drain the local gateways, and add their statistics to those of this process. Kill any that take too long."""
+        """Drain the secondary processes, and add their statistics to those of this process. Kill any that take too long."""
         self._is_stopping = True
-        for gateway, task in zip(self._gateways, self._tasks, strict=True):
-            if gateway.process is None:
+        for secondary, task in zip(self._secondaries, self._tasks, strict=True):
+            if secondary.process is None:
                 task.cancel()
             else:
-                gateway.process.send_signal(signal.SIGTERM)
+                secondary.process.send_signal(signal.SIGTERM)
         seconds_max = self._context.config.lifecycle.drain_seconds + STOP_SECONDS_MAX
         if (await asyncio.wait(self._tasks, timeout=seconds_max))[1]:
-            logger.warning("killing the local gateways that have not stopped within %g s", seconds_max)
+            logger.warning("killing the secondary processes that have not stopped within %g s", seconds_max)
             self._kill_all()
 
     def _kill_all(self) -> None:
         self._is_stopping = True
         for task in self._tasks:
             task.cancel()
-        for gateway in self._gateways:
-            if gateway.process is not None:
-                gateway.process.kill()
+        for secondary in self._secondaries:
+            if secondary.process is not None:
+                secondary.process.kill()
 
     def send(self, order: Order) -> None:
-        """Send an order to all local gateways, which follow it before they get another client."""
-        for gateway in self._gateways:
-            if gateway.process is not None:
-                gateway.process.channel.send(order)
+        """Send an order to all secondary processes, which follow it before they get another client."""
+        for secondary in self._secondaries:
+            if secondary.process is not None:
+                secondary.process.channel.send(order)
 
-    async def _supervise(self, gateway: _LocalGateway) -> None:
+    async def _supervise(self, secondary: _SecondaryProcess) -> None:
         delay_seconds = RESTART_SECONDS[0]
         while True:
             try:
-                served_seconds, ending = await self._run(gateway)
+                served_seconds, ending = await self._run(secondary)
             except (OSError, BorealError) as error:
                 served_seconds, ending = 0.0, f"could not be started: {error}"
-            gateway.has_tried.set()
-            self._retire(gateway)
-            name = process_name(self._journal.name, gateway.number)
+            secondary.has_tried.set()
+            self._retire(secondary)
+            name = process_name(self._journal.name, secondary.number)
             await self._journal.revoke_leases(name.__eq__)  # which frees its advisory locks and replication slots
-            self._claims.clear(gateway.number, self._sql.services.view.snapshot)
+            self._claims.clear(secondary.number, self._sql.services.view.snapshot)
             if self._is_stopping:
                 return
             if served_seconds > HEALTHY_SECONDS:
                 delay_seconds = RESTART_SECONDS[0]
             self.restarts_count += 1
-            logger.warning("local gateway %d %s; starting it again in %g s", gateway.number, ending, delay_seconds)
+            logger.warning(
+                "secondary process %d %s; starting it again in %g s", secondary.number, ending, delay_seconds
+            )
             await asyncio.sleep(delay_seconds)
             delay_seconds = min(2 * delay_seconds, RESTART_SECONDS[1])
 
-    async def _run(self, gateway: _LocalGateway) -> tuple[float, str]:
+    async def _run(self, secondary: _SecondaryProcess) -> tuple[float, str]:
         """Run one process until it has exited. Return for how many seconds it has served, and how it ended."""
-        setup = self._setup(gateway)
-        process = gateway.process = ChildProcess.spawn(PICKLE, PROCESS_MODULE, os.getpid())
+        setup = self._setup(secondary)
+        process = secondary.process = ChildProcess.spawn(PICKLE, PROCESS_MODULE, os.getpid())
         process.channel.send(setup)
         started_at = None
-        while gateway.missed_count < (START_REPORTS if started_at is None else HUNG_REPORTS):
+        while secondary.missed_count < (START_REPORTS if started_at is None else HUNG_REPORTS):
             try:
                 async with asyncio.timeout(REPORT_SECONDS):
                     report: Report | None = (await process.channel.receive())[0]
             except TimeoutError:
-                gateway.missed_count += 1
+                secondary.missed_count += 1
                 continue
             if report is None:
                 break
-            gateway.report, gateway.missed_count, started_at = report, 0, started_at or time.monotonic()
-            gateway.has_tried.set()
-        gateway.process, exited = None, asyncio.Event()
+            secondary.report, secondary.missed_count, started_at = report, 0, started_at or time.monotonic()
+            secondary.has_tried.set()
+        secondary.process, exited = None, asyncio.Event()
         process.kill(exited.set)
         await exited.wait()
         if process.status == EXIT_VIEW:
-            self._context.fail(DamagedView(f"view {setup.view_path}: local gateway {gateway.number} found corruption"))
-        ending = "has hung" if gateway.missed_count >= HUNG_REPORTS else f"has exited with status {process.status}"
+            self._context.fail(
+                DamagedView(f"view {setup.view_path}: secondary process {secondary.number} found corruption")
+            )
+        ending = "has hung" if secondary.missed_count >= HUNG_REPORTS else f"has exited with status {process.status}"
         return time.monotonic() - (started_at or time.monotonic()), ending
 
-    def _setup(self, gateway: _LocalGateway) -> Setup:
-        config, journal, count = self._context.config, self._journal, len(self._gateways) + 1
+    def _setup(self, secondary: _SecondaryProcess) -> Setup:
+        config, journal, count = self._context.config, self._journal, len(self._secondaries) + 1
         node = config.node
         if isinstance(journal, Client):
             main, members = journal.address, node.peers
@@ -240,7 +244,7 @@ class LocalGateways:
             members = [main, *node.peers]
         certificate, key = certificate_files(config)  # only this process creates and renews the node's own ones
         config = config.replace(
-            data_directory=str(gateway.directory),
+            data_directory=str(secondary.directory),
             node_name=node.name,
             roles=("frontend",),
             processes=1,
@@ -250,7 +254,7 @@ class LocalGateways:
             ),
             peer_tls=node.peer_tls if node.members else "off",
             peer_host=main.host,
-            peer_port=0 if node.members else gateway.number,  # any free port, or a socket of the `LocalNetwork`
+            peer_port=0 if node.members else secondary.number,  # any free port, or a socket of the `LocalNetwork`
             pg_port=self._sql.port,
             tls_certificate_file=certificate,
             tls_key_file=key,
@@ -258,7 +262,7 @@ class LocalGateways:
             kms_key="",
         )
         return Setup(
-            gateway.number,
+            secondary.number,
             count,
             config,
             members,
@@ -272,26 +276,30 @@ class LocalGateways:
             self._sql.services.backend.node_id,
         )
 
-    def _retire(self, gateway: _LocalGateway) -> None:
+    def _retire(self, secondary: _SecondaryProcess) -> None:
         """Keep the counters of a process that has exited, and delete its files."""
-        if gateway.report is not None:
-            self._ended_counters.update(gateway.report.counters)
-        gateway.report, gateway.missed_count, gateway.sent_count = None, 0, 0
-        self._shared.sessions[gateway.number] = self._shared.balances[gateway.number] = 0
+        if secondary.report is not None:
+            self._ended_counters.update(secondary.report.counters)
+        secondary.report, secondary.missed_count, secondary.sent_count = None, 0, 0
+        self._shared.sessions[secondary.number] = self._shared.balances[secondary.number] = 0
         # The texts of its statements may be what this process has just erased.
-        if load_finished(gateway.directory).erased_us >= requested_us(self._sql.services.view):
-            self._sql.load_statistics(gateway.directory)
-        shutil.rmtree(gateway.directory, ignore_errors=True)  # its forked workers may still be exiting
+        if load_finished(secondary.directory).erased_us >= requested_us(self._sql.services.view):
+            self._sql.load_statistics(secondary.directory)
+        shutil.rmtree(secondary.directory, ignore_errors=True)  # its forked workers may still be exiting
 
     # ── clients and metrics ────────────────────────────────────────────────────────────────────────────────────────
 
     def _hand_over(self, accepted: socket.socket) -> bool:
-        """Send a new connection to a local gateway, or return False if this process should serve it."""
+        """Send a new connection to a secondary process, or return False if this process should serve it."""
         own_load, balances = self._own_load(), self._shared.balances
-        loads = {each: each.sent_count + balances[each.number] for each in self._gateways if each.is_serving}
-        for gateway in sorted(loads, key=loads.__getitem__):
-            if loads[gateway] < own_load and gateway.process and gateway.process.channel.offer("client", accepted):
-                gateway.sent_count += 1
+        loads = {each: each.sent_count + balances[each.number] for each in self._secondaries if each.is_serving}
+        for secondary in sorted(loads, key=loads.__getitem__):
+            if (
+                loads[secondary] < own_load
+                and secondary.process
+                and secondary.process.channel.offer("client", accepted)
+            ):
+                secondary.sent_count += 1
                 return True
         return False
 
@@ -300,10 +308,10 @@ class LocalGateways:
 
     @property
     def missing(self) -> list[int]:
-        """Return the numbers of the local gateways that take no new clients."""
-        return [gateway.number for gateway in self._gateways if not gateway.is_serving]
+        """Return the numbers of the secondary processes that take no new clients."""
+        return [secondary.number for secondary in self._secondaries if not secondary.is_serving]
 
     def samples(self) -> list[Samples]:
         """Return the gateways' last metrics, with the counters of those that have ended, so that no counter falls."""
-        reports = [gateway.report for gateway in self._gateways if gateway.report is not None]
+        reports = [secondary.report for secondary in self._secondaries if secondary.report is not None]
         return [self._ended_counters, *[part for each in reports for part in (each.counters, each.gauges)]]
