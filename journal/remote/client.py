@@ -32,7 +32,7 @@ from journal.reads.barriers import BUSY_APPLY_SECONDS, SPACING_SECONDS, WAITERS_
 from journal.reads.in_flight import Accept, Entry
 from journal.remote import messages
 from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
-from journal.remote.in_flight import InFlightCopy
+from journal.remote.in_flight import InFlightMirror
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Confirmed, Status
 from journal.remote.receiver import EventsUnavailable as EventsUnavailable
@@ -84,7 +84,7 @@ class JournalClient:
         self._commits = Commits(self.lifetime, links, receiver, self.clock)
         self._reads: list[_Read] = []  # waiting for the next BARRIER request
         self._barriers_count = 0
-        self._copy: InFlightCopy | None = None
+        self._mirror: InFlightMirror | None = None
         self.propose, self.propose_large = self._commits.propose, self._commits.propose_large
         links.on_change, links.on_status, links.on_tick = self._on_change, receiver.on_status, receiver.on_tick
         links.on_time = lambda reading: self.clock.judge([reading], is_voter=False)
@@ -393,9 +393,9 @@ class JournalClient:
             done(None)
             return
         if self._by_key(reads):
-            if (copy := self._copy) is None or copy.channel is not channel or copy.is_lost:
-                copy = self._copy = InFlightCopy(self, channel)
-            channel.request(messages.BARRIER_BY_KEY, copy.known, partial(done, copy=copy))
+            if (mirror := self._mirror) is None or mirror.channel is not channel or mirror.is_lost:
+                mirror = self._mirror = InFlightMirror(self, channel)
+            channel.request(messages.BARRIER_BY_KEY, mirror.known, partial(done, mirror=mirror))
         else:
             channel.request(messages.BARRIER, 0, done)
         channel.flush()
@@ -406,10 +406,10 @@ class JournalClient:
         deadline: float,
         channel: Channel | None,
         reply: Confirmed | None,
-        copy: InFlightCopy | None = None,
+        mirror: InFlightMirror | None = None,
     ) -> None:
         loop, links = self.lifetime.loop, self._links
-        if reply is None or (copy is not None and copy.is_lost):
+        if reply is None or (mirror is not None and mirror.is_lost):
             reply = Confirmed(Verdict(Outcome.NOT_LEADER, reason=links.problems))
         refusal, position = reply.refusal, reply.position
         has_time = links.lost_ticks * TICK_SECONDS < LEADER_SECONDS_MAX and self.lifetime.running
@@ -417,7 +417,7 @@ class JournalClient:
             links.refresh()
             loop.call_later(RETRY_SECONDS, self._ask_barrier, reads, min(deadline, loop.time() + LEADER_SECONDS_MAX))
             return
-        last = None if copy is None else copy.take(reply)
+        last = None if mirror is None else mirror.take(reply)
         self._barriers_count -= 1
         self._start_barrier(self._reads)
         if refusal is not None or self._receiver.expect(channel, position, reply.closed_us):

@@ -79,7 +79,7 @@ class _Client(Protocol):
     def barrier(self, callback: ReadCallback) -> None: ...
 
 
-class InFlightCopy:
+class InFlightMirror:
     """The gateway's side, for one channel.
 
     Attributes:

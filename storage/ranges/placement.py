@@ -79,36 +79,36 @@ class PlacementLimits(NamedTuple):
     range_cooldown_seconds: float = 300.0
 
 
-class _NodeCopies:
+class _NodeReplicas:
     """The copies in one node's report, indexed by their bounds."""
 
     def __init__(self, copies: Collection[ReplicaReport]) -> None:
         self.by_low = {each.low: each for each in copies}
         self.others = {(each.low, each.high): each for each in copies if self.by_low[each.low] is not each}
-        self._copies = copies
+        self._reported = copies
         self._lows: list[bytes] = []
         self._widest: list[ReplicaReport] = []  # for each of `_lows`: the copy up to there that ends last
 
     def widest(self, key: bytes) -> ReplicaReport | None:
         """Return the copy with this key that ends last, or None."""
         if not self._lows:
-            ordered = sorted(self._copies, key=lambda each: each.low)
+            ordered = sorted(self._reported, key=lambda each: each.low)
             self._lows = [each.low for each in ordered]
             self._widest = list(accumulate(ordered, _ending_last))
         place = bisect_right(self._lows, key)
         return self._widest[place - 1] if place and key < self._widest[place - 1].high else None
 
 
-class Copies:
+class ReportedReplicas:
     """Finds, in the storage nodes' reports, the copy that a node has of a range."""
 
     def __init__(self) -> None:
-        self._nodes: defaultdict[str, _NodeCopies] = defaultdict(lambda: _NodeCopies(()))
+        self._nodes: defaultdict[str, _NodeReplicas] = defaultdict(lambda: _NodeReplicas(()))
 
     def add(self, reports: Mapping[str, StorageReport]) -> Iterator[None]:
         """Index the reports, by the name of the node, yielding after each."""
         for name, report in reports.items():
-            self._nodes[name] = _NodeCopies(report.replicas)
+            self._nodes[name] = _NodeReplicas(report.replicas)
             yield
 
     def exact(self, node: str, key_range: KeyRange) -> ReplicaReport | None:
@@ -193,7 +193,7 @@ class _Step:
         self._reports = reports
         self._limits = limits
         self._history = history
-        self._copies = Copies()
+        self._reported = ReportedReplicas()
         self._live = {name for name in current.nodes if name not in lost}
         self._usable: dict[str, list[str]] = {node.region: [] for node in current.nodes.values()}
         for node in current.nodes.values():
@@ -226,8 +226,8 @@ class _Step:
 
     def survey(self) -> Iterator[None]:
         """Find the ranges that need attention, and add up the sizes and loads of the nodes."""
-        yield from self._copies.add(self._reports)
-        exact, size_max, known = self._copies.exact, self._limits.range_bytes_max, self._history.loads
+        yield from self._reported.add(self._reports)
+        exact, size_max, known = self._reported.exact, self._limits.range_bytes_max, self._history.loads
         for place, each in enumerate(self._ranges):
             size, is_used, is_at_rest = 0, each.low in known, self._is_complete(each)
             for replica in each.replicas:
@@ -285,9 +285,9 @@ class _Step:
         self._unsettled[place] = None
         for replica in each.replicas:
             self._building[replica.node] += replica.state == "building"
-            if replica.node in self._reports and self._copies.exact(replica.node, each) is None:
+            if replica.node in self._reports and self._reported.exact(replica.node, each) is None:
                 self._history.note("changed", each.low)
-        size = self._copies.size_bytes(each)
+        size = self._reported.size_bytes(each)
         return self._limits.range_bytes_max // 2 if size is None else size
 
     def _survey_load(self, place: int) -> None:
@@ -296,7 +296,7 @@ class _Step:
         if self._is_measured(place):
             reads: defaultdict[str, float] = defaultdict(float)
             writes = 0.0
-            for node, copy in self._exact_copies(each).items():
+            for node, copy in self._exact_reports(each).items():
                 reads[self._map.nodes[node].region] += copy.reads_per_second
                 writes = max(writes, copy.writes_per_second / WRITES_PER_READ)
             load = Load(reads, writes)
@@ -312,8 +312,8 @@ class _Step:
             history.note("warm", each.low)
             history.note("loaded", each.low)
 
-    def _exact_copies(self, key_range: KeyRange) -> dict[str, ReplicaReport]:
-        found = {each.node: self._copies.exact(each.node, key_range) for each in key_range.replicas}
+    def _exact_reports(self, key_range: KeyRange) -> dict[str, ReplicaReport]:
+        found = {each.node: self._reported.exact(each.node, key_range) for each in key_range.replicas}
         return {node: copy for node, copy in found.items() if copy is not None}
 
     def _is_measured(self, place: int) -> bool:
@@ -349,7 +349,7 @@ class _Step:
         position, holders = self._durable_position, set()
         for each in others:
             holders.update([replica.node for replica in each.replicas])
-            copies = [self._copies.covering(replica.node, each) for replica in each.replicas] or [None]
+            copies = [self._reported.covering(replica.node, each) for replica in each.replicas] or [None]
             position = min(position, *(0 if copy is None else copy.durable_position for copy in copies))
             yield
         nodes = [
@@ -365,7 +365,7 @@ class _Step:
 
     def _weight(self, key_range: KeyRange) -> int:
         """Return the range's size for balancing. Small ranges count too, because they grow and are read."""
-        size, size_max = self._copies.size_bytes(key_range), self._limits.range_bytes_max
+        size, size_max = self._reported.size_bytes(key_range), self._limits.range_bytes_max
         return size_max // 2 if size is None else max(size, size_max // 8)
 
     def _fill(self, node: str, more_bytes: float = 0) -> float:
@@ -379,18 +379,18 @@ class _Step:
 
     def _is_sound(self, replica: RangeReplica, key_range: KeyRange) -> bool:
         """Check whether the node has just confirmed a current copy that can follow the journal after a crash."""
-        copy = self._copies.covering(replica.node, key_range)
+        copy = self._reported.covering(replica.node, key_range)
         return copy is not None and copy.is_current and copy.durable_position >= self._map.durable_position
 
     def _unnamed_holders(self, key_range: KeyRange, nodes: Collection[str]) -> list[str]:
         """Return those of the nodes that have a copy of the range, although the map does not name them."""
         named = {replica.node for replica in key_range.replicas}
-        return [name for name in nodes if name not in named and self._copies.has_keys(name, key_range)]
+        return [name for name in nodes if name not in named and self._reported.has_keys(name, key_range)]
 
     def _rescued(self, key_range: KeyRange) -> KeyRange:
         """Return the range, with a replica for every other copy if its own are all lost or known to be missing."""
         for name in (replica.node for replica in key_range.replicas):
-            if name in self._live and (name not in self._reports or self._copies.has_keys(name, key_range)):
+            if name in self._live and (name not in self._reports or self._reported.has_keys(name, key_range)):
                 return key_range
         found = (RangeReplica(name, "building") for name in self._unnamed_holders(key_range, self._map.nodes))
         return replace(key_range, replicas=(*key_range.replicas, *found))
@@ -404,7 +404,7 @@ class _Step:
             is_unwanted = node is None or name not in self._usable[node.region]
             if self._is_sound(replica, key_range):
                 state = "serving"
-            elif name in self._reports and self._copies.covering(name, key_range) is None:
+            elif name in self._reports and self._reported.covering(name, key_range) is None:
                 state = "building"
             is_leaving = replica.is_leaving or is_unwanted
             is_full = name in self._reports and not self._has_room(name, 0)
@@ -437,7 +437,7 @@ class _Step:
             rank: Choose the node for which this is least, instead of the emptiest.
         """
         holders = {replica.node for replica in key_range.replicas}
-        size = self._copies.size_bytes(key_range) or 0
+        size = self._reported.size_bytes(key_range) or 0
         able = [
             name
             for name in self._usable[region]
@@ -514,7 +514,7 @@ class _Step:
         for place in dict.fromkeys([*self._large, *busy]):
             yield
             each = self._ranges[place]
-            copies = self._exact_copies(each).values()
+            copies = self._exact_reports(each).values()
             keys = [copy.middle_key for copy in copies if copy.size_bytes > limits.range_bytes_max]
             if place in busy and self._is_measured(place):
                 keys += [copy.load_key or b"" for copy in copies]
@@ -551,7 +551,7 @@ class _Step:
                 elif (
                     count < len(self._usable.get(region, ()))
                     and reads / count > max(limits.range_load_max, load.writes, 0.75 * self._mean_load(region))
-                    and any(copy.load_key is not None for copy in self._exact_copies(each).values())
+                    and any(copy.load_key is not None for copy in self._exact_reports(each).values())
                     and (target := self._target(each, region, rank=self._node_loads.__getitem__))
                 ):
                     history.note("needed", (each.low, region))
@@ -605,7 +605,7 @@ class _Step:
             return False
         if any(each.extra_regions or self._is_recent("warm", each.low) for each in pair):
             return False
-        size = sum(self._copies.size_bytes(each) or 0 for each in pair)
+        size = sum(self._reported.size_bytes(each) or 0 for each in pair)
         names = self._holders(place) | self._holders(place + 1)
         return size <= size_max and all(self._has_room(name, 2 * size) for name in names if name in self._reports)
 
@@ -616,12 +616,14 @@ class _Step:
         first, second = self._ranges[place : place + 2]
         if self._holders(place) == self._holders(place + 1):
             merged = KeyRange(first.low, second.high, first.replicas)
-            if all(self._copies.exact(each.node, merged) and self._is_sound(each, merged) for each in merged.replicas):
+            if all(
+                self._reported.exact(each.node, merged) and self._is_sound(each, merged) for each in merged.replicas
+            ):
                 self._replaced |= {first.low: merged, second.low: None}
                 self._history.note("changed", first.low)
             return
         larger, smaller = sorted(
-            (place, place + 1), key=lambda each: -(self._copies.size_bytes(self._ranges[each]) or 0)
+            (place, place + 1), key=lambda each: -(self._reported.size_bytes(self._ranges[each]) or 0)
         )
         targets = sorted(self._holders(larger) - self._holders(smaller))
         if all(self._building[name] < BUILDING_MAX for name in targets):
@@ -710,7 +712,7 @@ class _Step:
 
     def _is_movable(self, key_range: KeyRange, nodes: list[str]) -> bool:
         here = [each for each in key_range.replicas if each.node in nodes]
-        is_known = self._copies.size_bytes(key_range) is not None
+        is_known = self._reported.size_bytes(key_range) is not None
         return is_known and all(not each.is_leaving and self._is_sound(each, key_range) for each in here)
 
 

@@ -26,7 +26,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.mvcc.logical_sizes import finish
 from storage.ranges.load import WRITES_PER_READ, LoadHistory
-from storage.ranges.placement import Copies, PlacementLimits, next_map
+from storage.ranges.placement import PlacementLimits, ReportedReplicas, next_map
 from storage.ranges.range_map import (
     DURABLE_EVENTS_MIN,
     DURABLE_KEY,
@@ -213,7 +213,7 @@ class Placer:
     def _overview(self) -> Generator[None, None, Overview]:
         current, nodes = self._map(), self.nodes_overview()
         reports = {name: each for name, each in self._reports.items() if self._is_reachable(name)}
-        copies, newest = Copies(), max((each.map_position for each in reports.values()), default=0)
+        copies, newest = ReportedReplicas(), max((each.map_position for each in reports.values()), default=0)
         yield from copies.add(reports)
         names = _relation_names(self._view.catalogs) if current.ranges else {}
         ranges, sizes = [], {}

@@ -97,7 +97,7 @@ class Growth:
             if placement is None or self._repair.is_paused or (member := self._repair.steward(placement)) is None:
                 continue
             if placement.layout == "full" and self._state.clusters[key].status == "CREATING":
-                continue  # `ranged_copies` may have yet to place it
+                continue  # `ranged_clones` may have yet to place it
             load = self._loads.of(member)
             if not self._is_settled(placement, load) and self._supervisor.refusal(member.identifier) is None:
                 unsettled.add(member.identifier)

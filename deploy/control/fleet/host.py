@@ -14,9 +14,9 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from deploy.control.fleet import ranged_copies, restoration
+from deploy.control.fleet import ranged_clones, restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
-from deploy.control.fleet.audit_copies import AuditCopies
+from deploy.control.fleet.audit_replication import AuditReplicator
 from deploy.control.fleet.clocks import FleetClock, wrong_clocks
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
@@ -45,7 +45,7 @@ from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.fleet.usage_exchange import exchange_usage
 from deploy.control.service.administration import Override
 from deploy.control.service.api import AwsService, Calls
-from deploy.control.service.audit import Copies, record_action
+from deploy.control.service.audit import Replication, record_action
 from deploy.control.service.audit_store import AuditStore
 from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
@@ -163,7 +163,9 @@ class FleetHost:
         self.calls: Calls = self._registry
         self.records: Records = self._registry
         self.guard: Callable[[AwsService], AwsService] = self._registry.guard
-        self.audit_copies: Copies = AuditCopies(AuditStore(settings.directory, settings.audit_bytes_max), links, tasks)
+        self.audit_replication: Replication = AuditReplicator(
+            AuditStore(settings.directory, settings.audit_bytes_max), links, tasks
+        )
         self._state_backup = StateBackup(settings, control, links, tasks, self._is_steward, self._registry.save)
         self.backup_scope: BackupScope = self._state_backup
         self.override: Override = self._registry.override
@@ -230,7 +232,7 @@ class FleetHost:
     async def leave(self) -> None:
         """Tell the other hosts to send no more clients, and wait for their standbys to take this host's votes."""
         self._links.announce(is_stopping=True)
-        await asyncio.gather(self._takeover.wait_for_standbys(), self.audit_copies.spread())
+        await asyncio.gather(self._takeover.wait_for_standbys(), self.audit_replication.spread())
 
     async def close(self) -> None:
         """End all connections and background work."""
@@ -250,7 +252,7 @@ class FleetHost:
         own = replace(self._own, is_draining=known is not None and known.is_draining)
         changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
         changes = restoration.progress(self._settings, self._state, self._links, self._store) | changes
-        changes = ranged_copies.progress(self._state, self._links, self._store) | changes
+        changes = ranged_clones.progress(self._state, self._links, self._store) | changes
         if own != known:
             changes["host", own.name] = own
         return changes | self._admission.contribution()
@@ -290,7 +292,7 @@ class FleetHost:
 
     async def _publish_now(self, _: bool) -> list[str]:
         await self._publish()
-        await self.audit_copies.spread()
+        await self.audit_replication.spread()
         return await self._control.spread()
 
     async def _drain(self, request: tuple[str, bool]) -> bool:

@@ -104,7 +104,7 @@ class LocalNodes:
         links.serve(RETIRE, self._retire)
         supervisor.on_demand = self._announce_demand
         self._announce_demand()  # the supervisor may already have restarted the nodes that were killed
-        lifecycle.on_copied = self._hold
+        lifecycle.on_cloned = self._hold
         lifecycle.streams.save = lambda sender, report: control.change(lambda: self._reported(sender, report))
 
     def find(self, server_name: str) -> str | None:

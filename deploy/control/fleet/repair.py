@@ -251,7 +251,7 @@ class Repair:
                 async with self._supervisor.awake(record.identifier):
                     while await self._step(key):
                         pass
-            await self._control.change(partial(self._conclude_copy, key))
+            await self._control.change(partial(self._conclude_clone, key))
         except Exception as error:
             self._tried_at[key] = time.monotonic()
             log_failure(f"repair cluster {key}", error)
@@ -303,7 +303,7 @@ class Repair:
         planned = self._planned(placement, Capacity.of(self._state, self._links, self.lost))
         return {("placement", key): planned} if planned != placement else {}
 
-    def _conclude_copy(self, key: str) -> Changes:
+    def _conclude_clone(self, key: str) -> Changes:
         """End the status CREATING when the copy has failed or has all its members, so no commit is on one disk only."""
         placement = self._state.placements.get(key)
         node = self.steward(placement) if placement is not None else None

@@ -30,7 +30,7 @@ from deploy.control.fleet.state_backup import LINEAGE, SavedState, new_name, req
 from deploy.control.service.audit import record_action
 from deploy.control.service.clusters import SYSTEM, BackupSource, Cluster, ClusterStore, Failure
 from deploy.control.service.fleet_keys import FleetKeys
-from deploy.control.service.lifecycle import COPIES_MAX
+from deploy.control.service.lifecycle import CLONES_MAX
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint, sources_of
 from deploy.control.service.settings import ServiceSettings
@@ -202,7 +202,7 @@ def progress(settings: ServiceSettings, state: State, links: Links, store: Clust
             count += cluster.failure is None
             if local is not None and (local.failure is None) != (cluster.failure is None):
                 changes["cluster", cluster.identifier] = replace(cluster, failure=local.failure)
-    for placement in waiting if count < COPIES_MAX and links.name in capacity.open else ():
+    for placement in waiting if count < CLONES_MAX and links.name in capacity.open else ():
         if len(choose(placement, capacity)) >= len(placement.slots):
             changes["placement", placement.key] = with_node(placement, links.name, placement.slots[0], is_founder=True)
             break

@@ -120,7 +120,7 @@ class Placement(msgspec.Struct, frozen=True):
         conflict_window_seconds: The node setting, as of the journal's creation. Members with different values would
             disagree on which transactions have committed.
         layout: Whether its full members have the tables, are giving them up, or have none (`conversion`).
-        source: What the founders among its storage nodes restore (`ranged_copies`).
+        source: What the founders among its storage nodes restore (`ranged_clones`).
     """
 
     journal: str

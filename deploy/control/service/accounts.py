@@ -156,9 +156,9 @@ class Accounts:
                 totals[cluster.account] += size.size_bytes if size.at else self.source_bytes(cluster)
         return totals
 
-    def source_bytes(self, copy: _Cluster) -> int:
+    def source_bytes(self, clone: _Cluster) -> int:
         """Return the logical size of a cluster's source, or 0 if it has none."""
-        identifier, size_bytes = copy.origin
+        identifier, size_bytes = clone.origin
         source = self.clusters.get(identifier)
         return size_bytes or self.size(source.journal_key if source else identifier).size_bytes
 

@@ -120,7 +120,7 @@ def without_secrets(members: object) -> Any:
     return list(map(without_secrets, members)) if isinstance(members, list | tuple) else members
 
 
-class Copies(Protocol):
+class Replication(Protocol):
     """The stores of a fleet's other hosts. The methods wait for a limited time, and raise nothing."""
 
     async def spread(self) -> None:
@@ -133,9 +133,11 @@ class Copies(Protocol):
 class AuditLog:
     """Appends entries to the audit log in a directory."""
 
-    def __init__(self, directory: Path, bytes_max: int, name: str = FILE_NAME, copies: Copies | None = None) -> None:
+    def __init__(
+        self, directory: Path, bytes_max: int, name: str = FILE_NAME, replication: Replication | None = None
+    ) -> None:
         self.store = AuditStore(directory, bytes_max)
-        self.copies = copies
+        self.replication = replication
         self._path = directory / name
         self._file_bytes_max = bytes_max // 2
         self._lock = asyncio.Lock()
@@ -147,8 +149,8 @@ class AuditLog:
         if kept := list(filter(self._admit, entries)):
             async with self._lock:
                 await asyncio.to_thread(self.save, kept)
-            if self.copies is not None and any(entry.is_change for entry in kept):
-                await self.copies.spread()
+            if self.replication is not None and any(entry.is_change for entry in kept):
+                await self.replication.spread()
 
     def save(self, entries: Sequence[Entry]) -> None:
         """Write entries. Their calls have already taken effect, so after a failure they go to the service's own log."""

@@ -61,8 +61,8 @@ def cloudtrail(audit: AuditLog, accounts: Accounts) -> AwsService:
         caller.require("LookupEvents", f"arn:aws:cloudtrail:{caller.region}:{caller.key.account}:*")
         if request.start_time > request.end_time:
             raise ApiError("InvalidTimeRangeException", "StartTime is later than EndTime")
-        if audit.copies is not None and request.next_token is None:
-            await audit.copies.gather()
+        if audit.replication is not None and request.next_token is None:
+            await audit.replication.gather()
         account = caller.key.account
         return await accounts.compute(account, lambda: _look_up(audit.store, request, account))
 

@@ -181,8 +181,8 @@ class Failure(msgspec.Struct, frozen=True):
     message: str
 
 
-class CopyOrder(msgspec.Struct, frozen=True):
-    """The input of `deploy.control.service.copy_process`.
+class CloneOrder(msgspec.Struct, frozen=True):
+    """The input of `deploy.control.service.clone_process`.
 
     Attributes:
         data_directory, journal_segment_bytes, kms_key: Settings of the new cluster.
@@ -210,8 +210,8 @@ class CopyOrder(msgspec.Struct, frozen=True):
     began_at: float = 0.0
 
 
-class CopyResult(msgspec.Struct, frozen=True):
-    """The output of `deploy.control.service.copy_process`."""
+class CloneResult(msgspec.Struct, frozen=True):
+    """The output of `deploy.control.service.clone_process`."""
 
     failure: Failure | None = None
     ranges: RangeSource | None = None

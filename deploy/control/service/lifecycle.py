@@ -21,7 +21,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, CopyResult, Failure, Source
+from deploy.control.service.clusters import DATA_NAME, CloneOrder, CloneResult, Cluster, ClusterStore, Failure, Source
 from deploy.control.service.isolation import command_environment, read_end
 from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
@@ -36,7 +36,7 @@ from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
 
-COPIES_MAX = 2
+CLONES_MAX = 2
 """How many copies of a past time are made at a time, and how many branches. The others wait in status CREATING."""
 RETRY_SECONDS = 10.0
 RESTORE_PAUSE_SECONDS = 60.0
@@ -48,23 +48,23 @@ class Lifecycle:
 
     Attributes:
         require_room: Raises SqlError 53100 if there is no disk space for a copy.
-        on_copied: Called when a copy has ended.
+        on_cloned: Called when a copy has ended.
     """
 
     def __init__(
         self, settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor, streams: StreamHost
     ) -> None:
         self.streams = streams
-        self.on_copied: Callable[[], None] = lambda: None
+        self.on_cloned: Callable[[], None] = lambda: None
         self._settings = settings
         self._restore_key_file = settings.restore_key_file
         self.require_room: Callable[[Cluster], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._store = store
         self._supervisor = supervisor
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._began_at: dict[str, float] = {}  # see `CopyOrder`
-        self._copying = asyncio.Semaphore(COPIES_MAX)
-        self._branching = asyncio.Semaphore(COPIES_MAX)  # a branch must not wait for long replays
+        self._began_at: dict[str, float] = {}  # see `CloneOrder`
+        self._cloning = asyncio.Semaphore(CLONES_MAX)
+        self._branching = asyncio.Semaphore(CLONES_MAX)  # a branch must not wait for long replays
 
     def follow(self, old: Cluster | None, new: Cluster) -> None:
         """Start the work that a saved change calls for. `old` is None for a record that is new or was just loaded."""
@@ -74,7 +74,7 @@ class Lifecycle:
         if new.awaits_backup:
             return
         if old is None or old.status != new.status or old.awaits_backup:
-            step = {"CREATING": self._copy, "DELETING": self._delete}.get(new.status)
+            step = {"CREATING": self._clone, "DELETING": self._delete}.get(new.status)
         else:
             step = self._set_retention if new.status == "ACTIVE" and old.recovery_days != new.recovery_days else None
         if step is not None:
@@ -125,7 +125,7 @@ class Lifecycle:
             async with self._supervisor.awake(identifier):
                 await asyncio.to_thread(send_admin_request, self._store.directory(identifier) / DATA_NAME, order)
 
-    async def _copy(self, identifier: str) -> None:
+    async def _clone(self, identifier: str) -> None:
         cluster, directory = self._store.get(identifier), self._store.directory(identifier)
         assert cluster is not None
         source = cluster.source if cluster.backup is None and cluster.ranges is None else None
@@ -134,17 +134,17 @@ class Lifecycle:
             await asyncio.sleep(RESTORE_PAUSE_SECONDS)
         # An account that shares the host makes one copy of each kind at a time, so that others need not wait for all.
         queue = cluster.account if self._store.accounts.is_limited(cluster.account) else identifier
-        async with self._store.lock(f"copy/{queue}/{is_branch}"), self._branching if is_branch else self._copying:
+        async with self._store.lock(f"copy/{queue}/{is_branch}"), self._branching if is_branch else self._cloning:
             await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
             try:
                 refusal = await self._room_refusal(cluster, source)
                 await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
-                result = await self._run_copy_process(cluster, source, refusal)
+                result = await self._run_clone_process(cluster, source, refusal)
             except (BorealError, OSError) as error:
                 is_waking = isinstance(error, SqlError) and error.sqlstate not in ("08004", "53100")
                 if is_waking or isinstance(error, ControlError):
                     raise  # the source exists but is not running now, so try again later
-                result = CopyResult(Failure("INTERNAL_ERROR", str(error)))
+                result = CloneResult(Failure("INTERNAL_ERROR", str(error)))
             await _remove(directory / SCRATCH_NAME)
         if (failure := result.failure) is not None:
             logger.error("cluster %s could not be copied from its source: %s", identifier, failure.message)
@@ -161,10 +161,10 @@ class Lifecycle:
                 if result.ranges is not None and (own := cluster.membership) is not None:
                     cluster = replace(cluster, ranges=result.ranges, membership=replace(own, is_ranged=True))
                 await self._store.save(replace(cluster, status="FAILED" if failure else "ACTIVE", failure=failure))
-        self.on_copied()
+        self.on_cloned()
 
     async def _room_refusal(self, cluster: Cluster, source: Source | None) -> str:
-        """Return `CopyOrder.refusal`, or raise it if the copy is certain to have all tables."""
+        """Return `CloneOrder.refusal`, or raise it if the copy is certain to have all tables."""
         try:
             if not cluster.is_returning:  # an account at its quota gets its data back too
                 await self.require_room(cluster)
@@ -185,10 +185,10 @@ class Lifecycle:
         own = self._settings.backup_address  # the steward's may be another
         return point.address if point is not None else own and f"{own}/{origin.backup_folder}"
 
-    async def _run_copy_process(self, cluster: Cluster, source: Source | None, refusal: str) -> CopyResult:
+    async def _run_clone_process(self, cluster: Cluster, source: Source | None, refusal: str) -> CloneResult:
         config, address = self._store.node_config(cluster), self._address(cluster, source)
         if source is None and not address:
-            return CopyResult()
+            return CloneResult()
         origin = self._store.get(source.identifier) if source and source.timestamp_us is not None else None
         archive = self._settings.archive_of(origin.backup_folder) if origin else ""
         own, ranges = cluster.membership, cluster.ranges
@@ -197,7 +197,7 @@ class Lifecycle:
         if cluster.is_returning and self._restore_key_file.exists():
             # That key opens the backups of all accounts, so the broker encrypts the objects again for this process.
             secret_key, recipient = (self._restore_key_file.read_text(), "") if isolation is None else new_key()
-        order = CopyOrder(
+        order = CloneOrder(
             str(self._store.directory(source.identifier) / DATA_NAME) if source else "",
             source.timestamp_us if source else None,
             str(self._store.directory(cluster.identifier) / SCRATCH_NAME),
@@ -220,7 +220,7 @@ class Lifecycle:
             command_environment(isolation, directory, cluster.owner, address or archive, recipient) as environment,
         ):
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "deploy.control.service.copy_process"),
+                *(sys.executable, "-P", "-m", "deploy.control.service.clone_process"),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 env=environment,
@@ -239,8 +239,8 @@ class Lifecycle:
         if status == os.EX_TEMPFAIL:
             raise ControlError(output.decode(errors="replace").strip())
         if status:
-            return CopyResult(Failure("INTERNAL_ERROR", f"the process that made the copy exited with status {status}"))
-        result = msgspec.json.decode(output, type=CopyResult)
+            return CloneResult(Failure("INTERNAL_ERROR", f"the process that made the copy exited with status {status}"))
+        result = msgspec.json.decode(output, type=CloneResult)
         # The process may be a tenant's, which must not choose what other processes may read.
         return replace(result, ranges=result.ranges and replace(result.ranges, address=address))
 

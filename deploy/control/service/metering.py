@@ -275,10 +275,10 @@ class Metering:
                 return f"unable to accept connection, the account may have at most {most} clusters awake"
         return ""
 
-    async def _require_room(self, copy: Cluster) -> None:
+    async def _require_room(self, clone: Cluster) -> None:
         await self.measure()
         self._is_wanted.set()
-        limits, size_bytes = self._disk_limits(copy), self._accounts.source_bytes(copy)
+        limits, size_bytes = self._disk_limits(clone), self._accounts.source_bytes(clone)
         if size_bytes >= min(limits.size_bytes, limits.room_bytes):
             raise SqlError("53100", f"the copy does not fit in the account's share of the disk. {HINT}")
         if self._room_bytes <= 0:

@@ -256,7 +256,7 @@ class NamedClusters:
         (region, *peer_regions), witness = self._layout(request, sources, caller)
         operations = self._operations_in(region)
         for each in sources:
-            operations.require_copying(each, caller)
+            operations.require_cloning(each, caller)
         source = next((each.identifier for each in sources if self._region(each) == region), "")
         if sources and not source:
             raise invalid(f"the first region of a branch must be one of {', '.join(map(self._region, sources))}")

@@ -299,13 +299,13 @@ class Operations:
             )
         for each in (new, *self._peers(new)):  # the copying starts with the last peering, which may be months later
             if each.status == "PENDING_SETUP" and each.source and (source := self._store.get(each.source.identifier)):
-                self.require_copying(source, caller)
+                self.require_cloning(source, caller)
         return new
 
     def _peers(self, cluster: Cluster) -> list[Cluster]:
         return list(filter(None, map(self._store.get, cluster.peers)))
 
-    def require_copying(self, source: Cluster, caller: Caller) -> None:
+    def require_cloning(self, source: Cluster, caller: Caller) -> None:
         """Raise ApiError unless the caller may copy a cluster."""
         caller.require("CreateClusterFromSource", self._arn(source), source.policy)
         if source.policy:  # the copy has the data without the policy, which would be a way around a Deny
@@ -317,7 +317,7 @@ class Operations:
         source = self._find(point.source_cluster_identifier, "CreateClusterFromSource", caller)
         if source.account != cluster.account:
             raise invalid("the source cluster must be in the same account as the new cluster")
-        self.require_copying(source, caller)
+        self.require_cloning(source, caller)
         if source.status != "ACTIVE":
             raise _conflict(source, f"is {source.status} and cannot be a source")
         if point.target is not None:

@@ -27,7 +27,7 @@ import sdnotify
 from deploy.control.service import administration
 from deploy.control.service.administration import Administration, Override
 from deploy.control.service.api import AwsService, Calls, serve_api
-from deploy.control.service.audit import AuditLog, Copies
+from deploy.control.service.audit import AuditLog, Replication
 from deploy.control.service.backup_api import backup_service
 from deploy.control.service.backups import BackupScope, SingleScope
 from deploy.control.service.cloudformation.api import CloudFormation
@@ -82,7 +82,7 @@ class Fleet(Adopter, Protocol):
     tables: Tables
     records: Records
     guard: Callable[[AwsService], AwsService]
-    audit_copies: Copies
+    audit_replication: Replication
     backup_scope: BackupScope
     metering: Metering
     override: Override
@@ -228,7 +228,9 @@ async def _serve(
         command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
-        audit = AuditLog(settings.directory, settings.audit_bytes_max, copies=fleet.audit_copies if fleet else None)
+        audit = AuditLog(
+            settings.directory, settings.audit_bytes_max, replication=fleet.audit_replication if fleet else None
+        )
         stacks = Runner(settings, calls, fleet.records if fleet else store, tables, audit)
         metrics = ServiceMetrics(
             settings, store, supervisor, monitor, metering, lambda: router.certificates.expiry_times

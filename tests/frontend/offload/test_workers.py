@@ -29,8 +29,7 @@ import pytest
 from psycopg import errors, pq
 from rocksdict import Rdict
 
-from frontend.offload import offloadable
-from frontend.offload import worker_pool as offload_copies
+from frontend.offload import offloadable, worker_pool
 from frontend.offload.tasks import TICK
 from frontend.offload.worker_pool import WorkerPool
 from storage.fork_pin import ForkPin
@@ -489,9 +488,9 @@ def test_a_worker_that_cannot_read_is_forked_again(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_scheduled: bool
 ) -> None:
     """This happens when another thread holds a RocksDB lock at the time of the fork."""
-    monkeypatch.setattr(offload_copies, "ALIVE_SECONDS", 1.0 if is_scheduled else 0.01)
+    monkeypatch.setattr(worker_pool, "ALIVE_SECONDS", 1.0 if is_scheduled else 0.01)
     if not is_scheduled:
-        monkeypatch.setattr(offload_copies.system, "activity", lambda _: (False, 0.0))
+        monkeypatch.setattr(worker_pool.system, "activity", lambda _: (False, 0.0))
     database = Rdict(str(tmp_path))
     lock = threading.Lock()
     lock.acquire()

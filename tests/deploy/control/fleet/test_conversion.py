@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from deploy.control.fleet.conversion import full_bytes_max, is_due, next_placement
 from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.placement import Capacity, Disk, plan, to_evict
-from deploy.control.fleet.ranged_copies import with_storage
+from deploy.control.fleet.ranged_clones import with_storage
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.scaling import Conditions, Scaler, sessions_to_shed
 from deploy.control.fleet.state import Node, Placement, Slot

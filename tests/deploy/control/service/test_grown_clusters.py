@@ -11,9 +11,9 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from deploy.control.service import copy_process, metering
+from deploy.control.service import clone_process, metering
 from deploy.control.service.channel import Limits
-from deploy.control.service.clusters import Cluster, CopyOrder, Membership
+from deploy.control.service.clusters import CloneOrder, Cluster, Membership
 from deploy.control.service.quota_agent import QuotaAgent
 from deploy.server.admin.api import ControlError
 from deploy.server.backup.target import BackupError, Item
@@ -56,14 +56,14 @@ def test_the_size_quota_holds_before_the_storage_nodes_report(reported_bytes: in
 
 def test_a_branch_waits_only_while_the_archive_advances(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("unlock_for_command", "await_commits", "commit_nothing", "read_control_file"):
-        monkeypatch.setattr(copy_process, name, MagicMock())
-    monkeypatch.setattr(copy_process, "fetch_position", lambda _: 9)
-    monkeypatch.setattr(copy_process, "time", MagicMock(time=time.time))
+        monkeypatch.setattr(clone_process, name, MagicMock())
+    monkeypatch.setattr(clone_process, "fetch_position", lambda _: 9)
+    monkeypatch.setattr(clone_process, "time", MagicMock(time=time.time))
     now = int(time.time())
-    old = now - 2 * copy_process.STALLED_SECONDS_MAX
+    old = now - 2 * clone_process.STALLED_SECONDS_MAX
     for last, began_at, part_at in product((0, 8, 9), (old, now), (None, old, now, 2 * now)):
         items = [Item(f"events/1-{last}-1--a", 1)] if last else []
         items += [Item(f"ranges/1-{part_at * 10**9}/manifest-1", 1)] if part_at else []
         archive = MagicMock(items=lambda folder, items=items: [it for it in items if it.name.startswith(folder)])
         with pytest.raises(ControlError if began_at == now or (last, part_at) == (9, now) else BackupError):
-            copy_process._await_upload(CopyOrder(str(tmp_path), None, "", "", 0, began_at=began_at), archive)
+            clone_process._await_upload(CloneOrder(str(tmp_path), None, "", "", 0, began_at=began_at), archive)

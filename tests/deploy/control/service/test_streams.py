@@ -35,7 +35,7 @@ from tests.deploy.control.service.test_accounts import command
 from tests.deploy.control.service.test_api import policy
 from tests.deploy.control.service.test_aws_services import cluster as cluster_resource
 from tests.deploy.control.service.test_aws_services import ended, template
-from tests.deploy.control.service.test_copies import source, wait
+from tests.deploy.control.service.test_clones import source, wait
 from tests.frontend.http.webhook_receiver import Receiver
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.usefixtures("aws")]

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from deploy.control.service.clusters import CopyOrder
-from deploy.control.service.copy_process import copy
+from deploy.control.service.clone_process import create_clone
+from deploy.control.service.clusters import CloneOrder
 from deploy.server.admin.api import fetch_position
 from deploy.server.backup import archiver
 from deploy.server.backup.archiver import Archiver
@@ -89,9 +89,9 @@ def test_a_copy_refuses_a_wrong_time_after_the_last_timestamp(
     doubt(server, last_us := writer.newest.commit_ts, last_us + DAY_US)
     writer.advance()
     folders = str(tmp_path / "scratch"), str(tmp_path / "copy")
-    order = CopyOrder(str(server.data), last_us + 1, *folders, 1 << 20, backup=str(path) if from_archive else "")
+    order = CloneOrder(str(server.data), last_us + 1, *folders, 1 << 20, backup=str(path) if from_archive else "")
     with pytest.raises(Unreachable, match="cannot tell"):
-        copy(order)
+        create_clone(order)
 
 
 def test_an_archive_gets_and_regains_a_period_without_a_commit(

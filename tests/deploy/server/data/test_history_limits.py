@@ -21,8 +21,8 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 
-from deploy.control.service.clusters import CopyOrder
-from deploy.control.service.copy_process import copy
+from deploy.control.service.clone_process import create_clone
+from deploy.control.service.clusters import CloneOrder
 from deploy.server.admin.api import ErasureOrder, send_erasure_request
 from deploy.server.backup import archiver
 from deploy.server.backup.create import BackupWriter
@@ -186,7 +186,7 @@ def test_the_archive_stands_in_for_what_it_has(tmp_path: Path, monkeypatch: pyte
             assert [next(rows) for _ in range(ROW_COUNT)] == [*range(1, ROW_COUNT + 1)]
         at_us = time.time_ns() // 1000
         value(node, "INSERT INTO t DEFAULT VALUES")
-        copy(CopyOrder(str(data), at_us, str(tmp_path), str(tmp_path / "copy"), 1 << 20, archive=archive))
+        create_clone(CloneOrder(str(data), at_us, str(tmp_path), str(tmp_path / "copy"), 1 << 20, archive=archive))
         assert verify_directory(tmp_path / "copy").integrity.row_count == ROW_COUNT
         assert node.archiver is not None
         node.archiver.request_base()

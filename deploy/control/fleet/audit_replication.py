@@ -21,8 +21,8 @@ _ENTRIES = Kind[dict[str, int], list[StoredEntry]]("audit entries")
 _COPY_FROM = Kind[str, bool]("copy audit entries")
 
 
-class AuditCopies:
-    """Implements `audit.Copies`. Every `COPY_SECONDS`, it also asks a random host for what this one lacks."""
+class AuditReplicator:
+    """Implements `audit.Replication`. Every `COPY_SECONDS`, it also asks a random host for what this one lacks."""
 
     def __init__(self, store: AuditStore, links: Links, tasks: Tasks) -> None:
         self._store = store

@@ -18,9 +18,9 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.control.service import copy_process
-from deploy.control.service.clusters import Cluster, ClusterStore, CopyOrder
-from deploy.control.service.copy_process import copy
+from deploy.control.service import clone_process
+from deploy.control.service.clone_process import create_clone
+from deploy.control.service.clusters import CloneOrder, Cluster, ClusterStore
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import ControlError, RetentionOrder, borrow_checkpoint, keep_awake, send_admin_request
 from deploy.server.backup import create
@@ -156,9 +156,9 @@ def test_no_copy_is_made_of_a_source_that_has_stopped(tmp_path: Path, monkeypatc
             with node:
                 return create.BackupWriter(*arguments)
 
-        monkeypatch.setattr(copy_process, "BackupWriter", writer_then_crash)
+        monkeypatch.setattr(clone_process, "BackupWriter", writer_then_crash)
         with pytest.raises(ControlError):
-            copy(CopyOrder(f"{tmp_path}/source", 1 << 61, f"{tmp_path}/scratch", f"{tmp_path}/copy", 1 << 20))
+            create_clone(CloneOrder(f"{tmp_path}/source", 1 << 61, f"{tmp_path}/scratch", f"{tmp_path}/copy", 1 << 20))
 
 
 def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -167,8 +167,10 @@ def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeyp
     written, directory = Written(), tmp_path / "source"
 
     def copy_at(name: str, seconds: float) -> None:
-        copy(
-            CopyOrder(str(directory), round(seconds * 1e6), f"{tmp_path}/{name}-scratch", f"{tmp_path}/{name}", 1 << 20)
+        create_clone(
+            CloneOrder(
+                str(directory), round(seconds * 1e6), f"{tmp_path}/{name}-scratch", f"{tmp_path}/{name}", 1 << 20
+            )
         )
 
     with running(directory) as node:

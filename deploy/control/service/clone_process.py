@@ -1,7 +1,7 @@
 """Restores a backup, branches a running cluster, or copies it as of a past time through a backup in a scratch folder.
 
 This module runs as a process of its own, because replaying a journal would stall the event loop that routes
-connections. It reads a `CopyOrder` from standard input, and prints a `CopyResult`. It exits with
+connections. It reads a `CloneOrder` from standard input, and prints a `CloneResult`. It exits with
 `os.EX_TEMPFAIL` if the source has stopped in the meantime, so that the service tries again. It also exits when standard
 input closes, so it never outlives the service.
 """
@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from deploy.control.service.clusters import CopyOrder, CopyResult, Failure, RangeSource
+from deploy.control.service.clusters import CloneOrder, CloneResult, Failure, RangeSource
 from deploy.control.service.wake_file import read_erasure
 from deploy.server.admin.api import (
     ControlError,
@@ -54,7 +54,7 @@ STALLED_SECONDS_MAX = 1800
 """A copy fails when it has waited this long for an archive in which no base snapshot has advanced."""
 
 
-def copy(order: CopyOrder) -> RangeSource | None:
+def create_clone(order: CloneOrder) -> RangeSource | None:
     """Create the data directory of the copy, unless the source was still empty at that time.
 
     Return what storage nodes must restore if the directory is that of a member without tables.
@@ -73,8 +73,8 @@ def copy(order: CopyOrder) -> RangeSource | None:
             order = msgspec.structs.replace(order, backup=order.archive, allows_ranges=False)
     try:
         if order.backup:
-            return _copy_backup(order, config)
-        _copy_member(order, config)
+            return _clone_backup(order, config)
+        _clone_member(order, config)
     except BeforeFirstEvent:
         for path in Path(order.data_directory).iterdir():  # an account's user cannot remove the directory itself
             shutil.rmtree(path) if path.is_dir() else path.unlink()
@@ -82,7 +82,7 @@ def copy(order: CopyOrder) -> RangeSource | None:
     return None
 
 
-def _copy_backup(order: CopyOrder, config: Config) -> RangeSource | None:
+def _clone_backup(order: CloneOrder, config: Config) -> RangeSource | None:
     identities = parse_identities(order.secret_key, "restore.key") if order.secret_key else []
     saved = EncryptingTarget(open_target(order.backup), (), identities).with_kms_keys()
     if order.share is not None:
@@ -107,7 +107,7 @@ def _copy_backup(order: CopyOrder, config: Config) -> RangeSource | None:
     return None
 
 
-def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
+def _await_upload(order: CloneOrder, archive: EncryptingTarget) -> RestorePoint:
     """Wait until the archive has all that the source has acknowledged, and return the point to restore."""
     unlock_for_command(source := Path(order.source_directory))
     await_commits(source)
@@ -133,7 +133,7 @@ def _await_upload(order: CopyOrder, archive: EncryptingTarget) -> RestorePoint:
     raise (BackupError if is_stalled else ControlError)(message)
 
 
-def _point_at(order: CopyOrder, newest: Segment) -> RestorePoint:
+def _point_at(order: CloneOrder, newest: Segment) -> RestorePoint:
     """Return the point to restore from a backup that has all the source's commits. Raises Unreachable."""
     if (timestamp_us := order.timestamp_us) is not None:  # a commit with an earlier timestamp may have come later
         require_known_time(timestamp_us, load_wrong_times(Path(order.source_directory)))
@@ -142,7 +142,7 @@ def _point_at(order: CopyOrder, newest: Segment) -> RestorePoint:
     return RestorePoint(commit_ts=timestamp_us)
 
 
-def _copy_member(order: CopyOrder, config: Config) -> None:
+def _clone_member(order: CloneOrder, config: Config) -> None:
     source = Path(order.source_directory)
     unlock_for_command(source)
     control = read_control_file(source)
@@ -179,13 +179,13 @@ def _exit_with_service() -> None:
 def main() -> None:
     """Carry out the order on standard input."""
     enter_from_environment()
-    order = msgspec.json.decode(sys.stdin.buffer.readline(), type=CopyOrder)
+    order = msgspec.json.decode(sys.stdin.buffer.readline(), type=CloneOrder)
     threading.Thread(target=_exit_with_service, daemon=True).start()
     if order.timestamp_us is not None:
         os.nice(10)
     tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
     try:
-        result = CopyResult(ranges=copy(order))
+        result = CloneResult(ranges=create_clone(order))
         if (data := Path(order.data_directory)).exists() and order.source_directory and any(data.iterdir()):
             update_branches(Path(order.source_directory), data)
         if read_wrapped_key(data):
@@ -197,7 +197,7 @@ def main() -> None:
         failure = Failure(
             "SOURCE_TIME_OUT_OF_RANGE" if isinstance(error, Unreachable) else "INTERNAL_ERROR", str(error)
         )
-        result = CopyResult(failure)
+        result = CloneResult(failure)
     sys.stdout.buffer.write(msgspec.json.encode(result))
 
 
