@@ -40,7 +40,7 @@ COLUMNS = (
 )
 VALUES_PER_STATEMENT = 1000
 CUSTOMERS = 1000
-ARCHIVE_WAIT_SECONDS = 1.5
+HISTORY_WAIT_SECONDS = 1.5
 """A node is idle for up to this long before it archives the versions that a step has superseded."""
 
 Step = Callable[[Target, int, Path], None]
@@ -165,7 +165,7 @@ def measure(step: Step, target: Target, rows: int, directory: Path) -> Times:
     before, began = cpu_time_seconds(target.process), time.perf_counter()
     step(target, rows, directory)
     elapsed_seconds = time.perf_counter() - began
-    time.sleep(ARCHIVE_WAIT_SECONDS)
+    time.sleep(HISTORY_WAIT_SECONDS)
     wait_until_idle(target)
     return Times(cpu_time_seconds(target.process) - before, elapsed_seconds)
 

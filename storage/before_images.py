@@ -93,7 +93,7 @@ class BeforeImages:
         view = self._view
         if commit_ts <= view.horizon:
             raise HistoryRemoved(view.horizon)
-        if value or view.store.layers or commit_ts <= view.store.archived_us:
+        if value or view.store.layers or commit_ts <= view.store.history_us:
             return view.store.get(key, commit_ts - 1)
         if self._iterator is None:
             self._iterator = view.written_database().iter(read_opt=LIMITED)

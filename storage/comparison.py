@@ -14,7 +14,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.messages import ERASED_PREFIXES, ERASURE_KEY
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, inverted, stored_between, timestamp_of, versions_of
-from storage.mvcc import version_archive
+from storage.mvcc import history_store
 from storage.mvcc.catalog_history import owned_prefixes
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
 from storage.mvcc.row_counts import record_key
@@ -42,7 +42,7 @@ def stored_contents(view: StorageView, snapshot: int | None, bounds: Bounds) -> 
     suffix = inverted(view.frontier.commit_ts if snapshot is None else snapshot)
     database = view.written_database()
     present = stored_between(database, max(bounds.low, keys.prefix(1, 0)), SENTINEL)
-    for stored, value in heapq.merge(present, version_archive.versions(database, bounds.low)):
+    for stored, value in heapq.merge(present, history_store.versions(database, bounds.low)):
         if stored >= bounds.high:
             return
         committed = as_committed(view, stored)

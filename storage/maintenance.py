@@ -15,8 +15,8 @@ from storage.view_files import ROOM_BYTES
 COLLECT_SECONDS = 5.0
 COLLECT_KEYS = 500
 COLLECT_PAUSE_SECONDS = 0.01
-ARCHIVE_INTERVAL_SECONDS = 0.5
-ARCHIVE_AFTER_US = 1_000_000
+HISTORY_INTERVAL_SECONDS = 0.5
+HISTORY_AFTER_US = 1_000_000
 """Minimum age before a superseded version is archived. Change streams that keep up read recently superseded ones."""
 
 POSTPONED_FILES_MAX = 8
@@ -51,12 +51,12 @@ async def maintain(
 
     def is_bulk() -> bool:
         commit_ts = view.layers.large_commit_ts
-        is_recent = commit_ts > 0 and abs(wall_us() - commit_ts) <= ARCHIVE_AFTER_US
-        return is_recent or view.layers.has_large_layer or (has_more and 0 < view.garbage.archived_us <= commit_ts)
+        is_recent = commit_ts > 0 and abs(wall_us() - commit_ts) <= HISTORY_AFTER_US
+        return is_recent or view.layers.has_large_layer or (has_more and 0 < view.garbage.history_us <= commit_ts)
 
     has_more, compactions = False, schedule_compactions(view, is_bulk)
 
-    def archive() -> None:
+    def move_to_history() -> None:
         nonlocal has_more
         if failed.done() or view.is_closed:  # the view may be closed before the task has seen its cancellation
             return
@@ -65,17 +65,17 @@ async def maintain(
             has_more = view.layers.bound(opened_us + 1) <= opened_us and view.move() > 0
             # A snapshot does not read what its own commit has superseded, so an idle node archives its last commit too.
             if not (has_more or view.layers.is_moving_to_file):
-                has_more = view.archive(min(wall_us() - ARCHIVE_AFTER_US, oldest() + 1))
+                has_more = view.move_to_history(min(wall_us() - HISTORY_AFTER_US, oldest() + 1))
             next(compactions)
         except NodeFatal as error:
             failed.set_exception(error)
             return
         if has_more and not view.is_behind:  # large rows can be archived faster than RocksDB flushes them
-            lifetime.in_background(archive)
+            lifetime.in_background(move_to_history)
         else:
-            lifetime.later(ARCHIVE_INTERVAL_SECONDS, archive)
+            lifetime.later(HISTORY_INTERVAL_SECONDS, move_to_history)
 
-    lifetime.later(ARCHIVE_INTERVAL_SECONDS, archive)
+    lifetime.later(HISTORY_INTERVAL_SECONDS, move_to_history)
     postponed_rounds = 0
     try:
         while True:

@@ -25,7 +25,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import SYSTEM_KEYS, Bounds
 from storage.encoding.large_values import is_abridged
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
+    HISTORY_PREFIX,
     SENTINEL,
     VALUES_PREFIX,
     VERSION_LENGTH,
@@ -44,7 +44,7 @@ from storage.view_files import ViewFiles, new_block_cache
 
 _BATCH_KEYS = 1000
 _FIRST_ROW = SYSTEM_KEYS.high
-_EXPENDABLE = (QUEUE_PREFIX, ARCHIVE_PREFIX, VALUES_PREFIX)
+_EXPENDABLE = (QUEUE_PREFIX, HISTORY_PREFIX, VALUES_PREFIX)
 """The bookkeeping in which a gap costs only space, old versions, or the rows that have the large values."""
 
 

@@ -53,7 +53,7 @@ from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
 from storage.encoding.large_values import MARK
 from storage.encoding.versions import SENTINEL, ViewUnavailable, is_corruption, stored_under, write_batch
 from storage.fork_pin import ForkPin
-from storage.mvcc import version_archive
+from storage.mvcc import history_store
 from storage.mvcc.catalog_history import CATALOG_PREFIX, CatalogHistory
 from storage.mvcc.derived_indexes import Derivation, are_steps
 from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, with_queue
@@ -67,12 +67,12 @@ from storage.mvcc.value_store import SEPARATE_BYTES_MIN, ValueWriter
 from storage.view_files import FLUSH_POLL_SECONDS, ViewFiles, new_block_cache
 
 FORMAT = "boreal view 3"
-_FORMATS_READ = (FORMAT, "boreal view 2", "boreal view 1")  # 2 has no stubs, and 1 no version archive either
+_FORMATS_READ = (FORMAT, "boreal view 2", "boreal view 1")  # 2 has no stubs, and 1 no history store either
 PARTIAL_FORMAT = "boreal partial view 2"
 _OLD_PARTIAL_FORMAT = "boreal partial view 1"  # it has no stubs
 TEMPORARY_FORMAT = "boreal temporary view"  # it lacks history, so it must never be opened as a durable one
 FLUSH_EVENTS = 50_000  # a restart replays at most about this many events
-FLUSH_ARCHIVED = 100_000  # until the memtable is flushed, every read steps over its deleted keys
+FLUSH_HISTORY_WRITES = 100_000  # until the memtable is flushed, every read steps over its deleted keys
 FLUSH_PARTS, FLUSH_STAGED_BYTES = 64, 16 << 20  # until such an event is flushed, a restart would replay all of it
 _WAITING_WRITES = 256  # about a millisecond of work; each batch also writes two records for each table
 _WAITING_WRITES_MAX = 1000  # with this many buffered writes, write without delay
@@ -181,7 +181,7 @@ class StorageView:
         self._waiting_writes = 0
         self._waiting_records: list[tuple[bytes, bytes]] = []  # bookkeeping records for those events
         self._events_since_flush = 0
-        self._archived_since_flush = 0
+        self._history_writes_since_flush = 0
         self._flushes_published = False
         self._joiner = ChunkAssembler()
         self.derivations: dict[int, Derivation] = {}
@@ -201,7 +201,7 @@ class StorageView:
             is_uncounted = not counts and self.frontier.position > 0 and not seed  # from a release without row counts
             self._row_counts = RowCounts(counts)
             self.layers = StagedWrites(database, self.files.options, self.is_known)
-            self._sizes = VersionBytes(database, (META_KEY, HORIZON_KEY, version_archive.RECORD_KEY))
+            self._sizes = VersionBytes(database, (META_KEY, HORIZON_KEY, history_store.RECORD_KEY))
             self.snapshot = commit_ts = self.frontier.commit_ts
             self.garbage = GarbageCollector(database, self.layers, self._row_counts, self._sizes, commit_ts)
             self.layers.recover()
@@ -223,7 +223,7 @@ class StorageView:
         store.direct_loads, store.layers = self.layers.store.direct_loads, self.layers.store.layers
         store.written_since_publish = self.layers.store.written_since_publish
         self.layers.store = store
-        store.archived_us, store.collected_us = self.garbage.archived_us, self.garbage.horizon
+        store.history_us, store.collected_us = self.garbage.history_us, self.garbage.horizon
         if is_uncounted:
             self.sizes.count_all_rows(self.catalogs)
 
@@ -494,7 +494,7 @@ class StorageView:
         """Return the commit timestamp (µs) before which a snapshot may miss garbage-collected versions."""
         return max(self.garbage.horizon, self.store.remote_horizon)
 
-    def archive(self, limit: int, keys_max: int = 200) -> bool:
+    def move_to_history(self, limit: int, keys_max: int = 200) -> bool:
         """Move some superseded row versions to a separate key range, so that current reads need not step over them.
 
         One call takes a few milliseconds. Returns True if any were moved, in which case there may be more.
@@ -503,13 +503,13 @@ class StorageView:
             limit: Commit timestamp (µs). Only versions invisible to every snapshot at or after it are moved.
         """
         self.written_database()
-        writes = self.garbage.archive(limit, keys_max)
+        writes = self.garbage.move_to_history(limit, keys_max)
         if not writes:
             return False
-        self.store.archived_us = self.garbage.archived_us
+        self.store.history_us = self.garbage.history_us
         self.store.release()
-        self._archived_since_flush += writes
-        if self._archived_since_flush >= FLUSH_ARCHIVED:
+        self._history_writes_since_flush += writes
+        if self._history_writes_since_flush >= FLUSH_HISTORY_WRITES:
             self._flush(wait=False)
         return True
 
@@ -576,7 +576,7 @@ class StorageView:
         self._flush(wait=True)
 
     def _flush(self, *, wait: bool) -> None:
-        self._events_since_flush = self._archived_since_flush = 0
+        self._events_since_flush = self._history_writes_since_flush = 0
         if self._format != FORMAT and self.written_database().get(META_KEY) != (frontier := _encode(self.frontier)):
             batch = WriteBatch(raw_mode=True)  # after `skip_to`
             self._sizes.save(batch, META_KEY, frontier)

@@ -1,7 +1,7 @@
 """Tombstone skipping: remembers the first live key of key ranges that start with many deleted rows.
 
 A queue table is read from its first row, and the rows before that have just been deleted. Until those versions are
-archived (`storage.mvcc.version_archive`) and RocksDB has compacted its files, every read would step over them. A scan
+archived (`storage.mvcc.history_store`) and RocksDB has compacted its files, every read would step over them. A scan
 that passes many tombstones therefore records where it found the first row, and the next scan starts there. The hint is
 valid until a row is written into the skipped range.
 """

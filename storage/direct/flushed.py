@@ -16,7 +16,7 @@ from journal.errors import CorruptData
 from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.versions import stored_under
 from storage.erasure import ERASED_KEY
-from storage.mvcc import version_archive
+from storage.mvcc import history_store
 from storage.mvcc.garbage import HORIZON_KEY
 from storage.mvcc.scans import StagedLayer
 from storage.mvcc.staged_writes import DIRECT_LOADS_PREFIX, PUBLISHED_PREFIX
@@ -42,14 +42,14 @@ class FlushedStore(VersionedStore):
     def __init__(self, path: Path, block_cache: Cache, cache_bytes: int) -> None:
         try:
             database = open_read_only(path, block_cache)
-            records = [database.get(key) for key in (META_KEY, HORIZON_KEY, version_archive.RECORD_KEY, ERASED_KEY)]
+            records = [database.get(key) for key in (META_KEY, HORIZON_KEY, history_store.RECORD_KEY, ERASED_KEY)]
         except Exception as error:  # rocksdict raises plain Exception for all errors
             raise CorruptData(f"view {path} cannot be opened: {error}") from error
         frontier, horizon, archived, erased = [each or b"" for each in records]
         self.commit_ts = msgspec.msgpack.decode(frontier, type=Frontier).commit_ts if frontier else 0
         super().__init__(database, self.commit_ts, cache_bytes // 2, cache_bytes // 2)
         self.collected_us = int.from_bytes(horizon) if horizon else self.commit_ts
-        self.archived_us, self.erased_us = version_archive.superseded_at(archived), int.from_bytes(erased)
+        self.history_us, self.erased_us = history_store.superseded_at(archived), int.from_bytes(erased)
         self.uncommitted: set[bytes] = set()
         for stored, value in stored_under(database, DIRECT_LOADS_PREFIX):
             if commit_ts := int.from_bytes(value):

@@ -34,13 +34,13 @@ SENTINEL = b"\xff" * 24
 DIRECT_LOAD_SUFFIX = b"\xff" * 8
 """The version suffix of timestamp 0, used for directly loaded rows (see `storage.mvcc.staged_writes`)."""
 
-ARCHIVE_PREFIX = keys.prefix(0, 7)
-"""Key prefix of the version archive (see `storage.mvcc.version_archive`)."""
+HISTORY_PREFIX = keys.prefix(0, 7)
+"""Key prefix of the history store (see `storage.mvcc.history_store`)."""
 
 VALUES_PREFIX = keys.prefix(0, 32)
 """Key prefix of large values (see `storage.mvcc.value_store`)."""
 
-AREAS = (b"", ARCHIVE_PREFIX, VALUES_PREFIX)
+AREAS = (b"", HISTORY_PREFIX, VALUES_PREFIX)
 """What may precede a table's keys. Code that deletes or copies a key range must do so under each."""
 
 SKIPPED_MAX = 32

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, AREAS
+from storage.encoding.versions import AREAS, HISTORY_PREFIX
 
 BYTES_MIN = 128 << 10
 """Fewer deleted bytes are not worth a flush."""
@@ -61,7 +61,7 @@ class DeletedRanges:
     def delete_relation(self, batch: Any, prefix: bytes, size_bytes: int) -> None:
         """Like `delete_prefix`, for a table or index. Its bytes may be in rows or in large values, but not archived."""
         for area in AREAS:
-            self.delete_prefix(batch, area + prefix, 0 if area == ARCHIVE_PREFIX else size_bytes)
+            self.delete_prefix(batch, area + prefix, 0 if area == HISTORY_PREFIX else size_bytes)
 
     def note_keys(self, deleted: Mapping[bytes, bytes]) -> None:
         """Count deleted values, given by stored key."""

@@ -24,7 +24,7 @@ from storage import steps
 from storage.encoding import keys
 from storage.encoding.large_values import MARK, decode_abridged, whole_bytes
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
+    HISTORY_PREFIX,
     LIMITED,
     VERSION_LENGTH,
     newest_version,
@@ -33,7 +33,7 @@ from storage.encoding.versions import (
     versions_of,
     write_batch,
 )
-from storage.mvcc import version_archive
+from storage.mvcc import history_store
 from storage.mvcc.logical_sizes import Sizes, VersionBytes
 from storage.mvcc.row_counts import RowCounts, record_key
 from storage.mvcc.staged_writes import QUEUE_PREFIX, StagedWrites, decode_keys
@@ -92,7 +92,7 @@ class GarbageCollector:
         self._deleted = staged.deleted
         self._collected = QUEUE_PREFIX  # all earlier queue records are deleted, and would have to be stepped over
         self.dropped_count = 0
-        self._archived: bytes = database.get(version_archive.RECORD_KEY) or b""  # the last archived queue record
+        self._history_record: bytes = database.get(history_store.RECORD_KEY) or b""  # the last archived queue record
         stored = database.get(HORIZON_KEY)
         self.horizon: int = commit_ts if stored is None else _U64.unpack(stored)[0]
         if stored is None:
@@ -101,18 +101,18 @@ class GarbageCollector:
             write_batch(database, batch)
 
     @property
-    def archived_us(self) -> int:
+    def history_us(self) -> int:
         """Return the commit timestamp (µs) up to which superseded versions may have been archived."""
-        return version_archive.superseded_at(self._archived)
+        return history_store.superseded_at(self._history_record)
 
     def measure_sizes(self, commit_ts: int) -> Generator[None, None, Sizes]:
         """Start measuring the logical sizes at the frontier, whose commit timestamp (µs) is `commit_ts`."""
         staged = self._staged
         return self._sizes.measure(
-            commit_ts, lambda: staged.superseding(self._archived, commit_ts), staged.store.layers
+            commit_ts, lambda: staged.superseding(self._history_record, commit_ts), staged.store.layers
         )
 
-    def archive(self, limit: int, keys_max: int) -> int:
+    def move_to_history(self, limit: int, keys_max: int) -> int:
         """Move superseded row versions of at most about `keys_max` keys to the archive, a separate key range.
 
         Only versions invisible to every snapshot at or after `limit` (commit timestamp, µs) are moved.
@@ -122,19 +122,19 @@ class GarbageCollector:
         """
         limit = self._staged.bound(limit)
         batch = WriteBatch(raw_mode=True)
-        record, versions = version_archive.next_versions(self._database, self._archived, limit, keys_max, batch)
-        if record == self._archived:
+        record, versions = history_store.next_versions(self._database, self._history_record, limit, keys_max, batch)
+        if record == self._history_record:
             return 0
         for stored, value in versions.items():
-            batch.put(ARCHIVE_PREFIX + stored, value)
+            batch.put(HISTORY_PREFIX + stored, value)
         for stored in versions:  # separately, because the memtable finds the place of a key faster after a nearby one
             batch.delete(stored)
         self._sizes.remove(versions)
-        self._sizes.save(batch, version_archive.RECORD_KEY, record)
+        self._sizes.save(batch, history_store.RECORD_KEY, record)
         writes = batch.len()
         write_batch(self._database, batch)
         self._deleted.note_keys(versions)
-        self._archived = record
+        self._history_record = record
         return writes
 
     def collect(self, horizon: int, keys_max: int) -> int:
@@ -155,15 +155,15 @@ class GarbageCollector:
         for stored, value in stored_between(self._database, self._collected, QUEUE_PREFIX + _U64.pack(max(0, horizon))):
             if done >= keys_max or size >= steps.BYTES_MAX:
                 break
-            superseded_at = version_archive.superseded_at(stored)
-            is_archived = stored <= self._archived
+            superseded_at = history_store.superseded_at(stored)
+            is_in_history = stored <= self._history_record
             queued = decode_keys(value)
             for count, key in enumerate(queued):
                 if size >= steps.BYTES_MAX:
                     batch.put(stored, msgspec.msgpack.encode(queued[count:]))
                     break
                 done += 1
-                prefix = ARCHIVE_PREFIX if is_archived and version_archive.is_archivable(key) else b""
+                prefix = HISTORY_PREFIX if is_in_history and history_store.belongs_in_history(key) else b""
                 size += self._collect_key(prefix + key, superseded_at, versions)
             else:
                 batch.delete(stored)
@@ -179,7 +179,7 @@ class GarbageCollector:
             self.dropped_count += 1
             self._collect_dropped(prefix, batch)
             batch.delete(stored)
-            removed_through = max(removed_through, version_archive.superseded_at(stored))
+            removed_through = max(removed_through, history_store.superseded_at(stored))
         if done:
             self.horizon = removed_through
             self._sizes.save(batch, HORIZON_KEY, _U64.pack(removed_through))
@@ -215,7 +215,7 @@ class GarbageCollector:
         """Return the commit timestamp (µs) of the first change whose garbage is left, or 2 ** 63 if there is none."""
         queues = QUEUE_PREFIX, DROPPED_PREFIX, DROPPED_INDEXES_PREFIX
         firsts = [next(self._queued(queue, 1 << 63), None) for queue in queues]
-        return min([version_archive.superseded_at(each[0]) for each in firsts if each], default=1 << 63)
+        return min([history_store.superseded_at(each[0]) for each in firsts if each], default=1 << 63)
 
     def _queued(self, queue: bytes, horizon: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records that were added to a queue before the commit timestamp `horizon`."""
@@ -243,7 +243,7 @@ class GarbageCollector:
             if timestamp_of(stored) < superseded_at or not value:
                 found[stored] = value
                 if value >= MARK:
-                    for released in self._released(key.removeprefix(ARCHIVE_PREFIX), value, superseded_at):
+                    for released in self._released(key.removeprefix(HISTORY_PREFIX), value, superseded_at):
                         found[released] = b""
                         self._deleted.note(
                             released, released, whole_bytes(value) // len(decode_abridged(value).suffixes)
@@ -254,5 +254,5 @@ class GarbageCollector:
         """Return the stored keys of the large values that a version has, and the one that superseded it has not."""
         database, iterator = self._database, self._database.iter(read_opt=LIMITED)
         newer = newest_version(iterator, database, key, superseded_at)
-        newer = newer or newest_version(iterator, database, ARCHIVE_PREFIX + key, superseded_at)
+        newer = newer or newest_version(iterator, database, HISTORY_PREFIX + key, superseded_at)
         return references(key, value) - references(key, newer[1] if newer else b"")

@@ -5,8 +5,8 @@
                                        ▼
                                   logical size
 
-An event does not say how long the rows were that it replaces, and reading them would delay every commit. The version
-archive reads them anyway, about a second later. The storage view therefore maintains the bytes of all versions that
+An event does not say how long the rows were that it replaces, and reading them would delay every commit. The history
+store reads them anyway, about a second later. The storage view therefore maintains the bytes of all versions that
 have not been archived, in the same write batches as the versions themselves. `measure` subtracts the superseded ones,
 which the garbage queue lists. Its result depends only on the frontier, and its cost only on the archive's backlog.
 `estimate` reads nothing: it multiplies a number of rows by the mean size of those versions.
@@ -158,7 +158,7 @@ class VersionBytes:
                 self.save(batch, key, value)
         write_batch(database, batch)
 
-    def unarchived(self) -> dict[bytes, int]:
+    def outside_history(self) -> dict[bytes, int]:
         """Return the bytes of each table and index, including superseded versions that are still in place."""
         return {prefix: total % _VERSION for prefix, total in self.by_prefix.items()}
 
@@ -184,7 +184,7 @@ class VersionBytes:
         """
         if self._measured[0] == commit_ts:
             return known(self._measured[1])
-        return self._subtract(commit_ts, self.unarchived(), self._database.iter(), superseded(), layers)
+        return self._subtract(commit_ts, self.outside_history(), self._database.iter(), superseded(), layers)
 
     def _subtract(
         self,

@@ -1,7 +1,7 @@
 """Range scans of RocksDB at a snapshot.
 
 Scans run forward or backward. `MergedScan` combines one with staged writes (`storage.mvcc.staged_writes`), a write
-buffer or the version archive (`storage.mvcc.version_archive`). A scan returns rows in batches so that its caller can
+buffer or the history store (`storage.mvcc.history_store`). A scan returns rows in batches so that its caller can
 yield between them, and seeks past long runs of versions of one key.
 
 Hot path: `Scan.fetch` costs about 0.35 µs per visible row. Guarded by tests/storage/bench_storage.py.
@@ -20,7 +20,7 @@ from storage.cache.recent_writes import RecentVersions
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding.keys import successor
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
+    HISTORY_PREFIX,
     LIMITED,
     SENTINEL,
     check,
@@ -309,7 +309,7 @@ def pairs_from(iterator: Any, low: bytes, *, reverse: bool) -> Iterator[tuple[by
 class MergedScan:
     """A merge of two scans of the same key range. `upper` overrides `lower`, and its empty values hide their keys.
 
-    `upper` is a layer of staged writes, a transaction's write buffer, or the main key range over the version archive.
+    `upper` is a layer of staged writes, a transaction's write buffer, or the main key range over the history store.
 
     Args:
         lower, upper: Must return their keys in the same order.
@@ -456,7 +456,7 @@ class PinnedDatabase:
         yield self._high, b""
 
 
-class ArchiveScan:
+class HistoryScan:
     """A scan of archived (superseded) row versions that strips the archive's key prefix, for `MergedScan`."""
 
     __slots__ = ("_scan", "done")
@@ -470,7 +470,7 @@ class ArchiveScan:
 
         A short or empty result does not mean that the scan has ended; check `done`.
         """
-        length = len(ARCHIVE_PREFIX)
+        length = len(HISTORY_PREFIX)
         found = [(key[length:], value) for key, value in self._scan.fetch(limit)]
         self.done = self._scan.done
         return found

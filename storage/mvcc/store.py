@@ -10,7 +10,7 @@ and only if their snapshot includes its event.
 **Direct loads.** Rows that a large transaction wrote into a table or index that it created are stored with timestamp 0
 (`storage.mvcc.staged_writes`).
 
-**Version archive.** Versions superseded some time ago are in a separate key range (`storage.mvcc.version_archive`),
+**History store.** Versions superseded some time ago are in a separate key range (`storage.mvcc.history_store`),
 which only reads at older snapshots consult.
 
 **Large values** may be stored apart from their rows (`storage.mvcc.value_store`). Every read fills them in.
@@ -35,9 +35,9 @@ from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys, large_values
 from storage.encoding.large_values import MARK, apply_patch, decode_abridged, is_abridged, with_values
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
     FILTERED,
     FILTERED_LENGTH,
+    HISTORY_PREFIX,
     LIMITED,
     SENTINEL,
     VERSION_LENGTH,
@@ -47,7 +47,7 @@ from storage.encoding.versions import (
     versions_of,
 )
 from storage.mvcc.scans import (
-    ArchiveScan,
+    HistoryScan,
     LayerScan,
     MergedScan,
     ReverseScan,
@@ -94,14 +94,14 @@ class VersionedStore:
         direct_loads: Maps a table or index prefix to the commit timestamp of its rows that are stored with timestamp 0.
         count_rows: Callback that returns the row count of a storage id at a snapshot, or None if that requires a scan.
         estimate_bytes: `TableSizes.estimate_bytes`. It is set together with `count_rows`.
-        archived_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
-            also read the version archive.
+        history_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
+            also read the history store.
         collected_us: Commit timestamp (µs) before which this storage view may lack versions.
         remote_horizon: Commit timestamp (µs) before which all replicas of some range lack versions. 0 if it is local.
     """
 
     __slots__ = (
-        "_filtered", "_iterator", "_iterator_age", "archived_us", "cache", "collected_us", "count_rows", "database",
+        "_filtered", "_iterator", "_iterator_age", "history_us", "cache", "collected_us", "count_rows", "database",
         "direct_loads", "estimate_bytes", "first_live_keys", "layers", "recent", "remote_horizon",
         "written_since_publish",
     )  # fmt: skip
@@ -119,7 +119,7 @@ class VersionedStore:
         self.direct_loads: dict[bytes, int] = {}
         self.count_rows: Callable[[int, int], int | None] = _is_unknown
         self.estimate_bytes: Callable[[int], int]
-        self.archived_us = self.collected_us = self.remote_horizon = 0
+        self.history_us = self.collected_us = self.remote_horizon = 0
         self._iterator: Any = None
         self._filtered: Any = None  # a second shared iterator, which skips files by their Bloom filters
         self._iterator_age = 0  # events applied since the iterator was created
@@ -132,8 +132,8 @@ class VersionedStore:
             if commit_ts <= snapshot and value < large_values.MARK:
                 return value or None
             self._iterator = None
-        if self.layers or snapshot < self.archived_us or key[_LAST_FILTERED]:
-            version = self._stored_version(key, snapshot, in_archive=snapshot < self.archived_us)
+        if self.layers or snapshot < self.history_us or key[_LAST_FILTERED]:
+            version = self._stored_version(key, snapshot, in_history=snapshot < self.history_us)
             return (self._filled(key, version, snapshot) or None) if version is not None else None
         iterator = self._iterator or self._renew()
         iterator.seek(key + _pack(~snapshot))
@@ -196,7 +196,7 @@ class VersionedStore:
         Intended for rows reached from other rows, as in a join, which are likely to be read again.
         """
         recent = self.recent
-        if self.layers or snapshot < recent.known_since or snapshot < self.archived_us:
+        if self.layers or snapshot < recent.known_since or snapshot < self.history_us:
             return self.get(key, snapshot)
         table_cache = self.cache.of(key)
         value = table_cache.rows.get(key)
@@ -208,7 +208,7 @@ class VersionedStore:
 
     def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """Return the values of the leading `keys` that are in the row cache, stopping at the first miss."""
-        if self.layers or snapshot < self.recent.known_since or snapshot < self.archived_us:
+        if self.layers or snapshot < self.recent.known_since or snapshot < self.history_us:
             return []
         return [*takewhile(bool, map(self.cache.of(keys[0]).rows.get, keys))]
 
@@ -219,7 +219,7 @@ class VersionedStore:
         """
         if not keys:
             return []
-        if self.layers or snapshot < self.archived_us or not ENABLED.batched_reads:
+        if self.layers or snapshot < self.history_us or not ENABLED.batched_reads:
             get = self.get
             return [get(key, snapshot) for key in keys]
         recent, cache = self.recent, self.cache
@@ -248,7 +248,7 @@ class VersionedStore:
         known = self.cache.find_range(low, reverse=False)
         if known is None or known.after is not None or known.high != high or known.since > snapshot:
             return None
-        return None if self.layers or snapshot < self.archived_us else known.pairs
+        return None if self.layers or snapshot < self.history_us else known.pairs
 
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Do nothing, because no read of this store waits."""
@@ -371,7 +371,7 @@ class VersionedStore:
             return self.whole(key, value, snapshot)
         return apply_patch(value, self.get(key, commit_ts - 1))
 
-    def _stored_version(self, key: bytes, snapshot: int, *, in_archive: bool = True) -> tuple[int, bytes] | None:
+    def _stored_version(self, key: bytes, snapshot: int, *, in_history: bool = True) -> tuple[int, bytes] | None:
         """Return the same as `get_version`, except that the value may be a stub, or a patch from a layer."""
         version = self.recent.find(key)
         if version is not None and version[0] <= snapshot and version[1] < MARK:
@@ -383,8 +383,8 @@ class VersionedStore:
         else:
             iterator = self._iterator or self._renew()
         version = newest_version(iterator, self.database, key, snapshot)
-        if version is None and in_archive and self.archived_us:
-            version = newest_version(iterator, self.database, ARCHIVE_PREFIX + key, snapshot)
+        if version is None and in_history and self.history_us:
+            version = newest_version(iterator, self.database, HISTORY_PREFIX + key, snapshot)
         if version is not None and not version[0]:
             committed = self.direct_loads.get(key[: keys.PREFIX_LENGTH])  # None: the direct load has not committed
             version = (committed, version[1]) if committed is not None and committed <= snapshot else None
@@ -404,7 +404,7 @@ class VersionedStore:
 
     def scan_without_row_pages(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> AnyScan:
         """Start the same scan as `scan`, but neither use nor fill the pages of `storage.cache.row_pages`."""
-        if self.layers or snapshot < self.archived_us or (not reverse and low in self.first_live_keys.starts):
+        if self.layers or snapshot < self.history_us or (not reverse and low in self.first_live_keys.starts):
             return self.dedicated_scan(low, high, snapshot, reverse=reverse)
         return SharedIteratorScan(self, low, high, snapshot, reverse=reverse)
 
@@ -418,7 +418,7 @@ class VersionedStore:
             places: Zero-based positions of the wanted columns (attribute number - 1).
             added: For every column of the table, its value in rows written before the column was added.
         """
-        if snapshot < self.archived_us or not ENABLED.column_pages:
+        if snapshot < self.history_us or not ENABLED.column_pages:
             return RowScan(self.dedicated_scan(low, high, snapshot, places=places), places, added)
         return ColumnScan(self, low, high, snapshot, places, added)
 
@@ -446,11 +446,11 @@ class VersionedStore:
     def _stored_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool) -> AnyScan:
         database = self.database
         kind = ReverseScan if reverse else Scan
-        if snapshot < self.archived_us:
-            archived = kind(database, ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot)
+        if snapshot < self.history_us:
+            archived = kind(database, HISTORY_PREFIX + low, HISTORY_PREFIX + (high or SENTINEL), snapshot)
             # If both have a visible version of a key, the one in the main range is newer.
             current = kind(database, low, high, snapshot)
-            return MergedScan(ArchiveScan(archived), current, reverse=reverse)
+            return MergedScan(HistoryScan(archived), current, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints
         scan: AnyScan = (
@@ -553,7 +553,7 @@ class SharedIteratorScan:
         A short or empty result does not mean that the scan has ended; check `done`.
         """
         found: list[tuple[bytes, bytes]] = []
-        if self._seen and self._snapshot < self._store.archived_us:
+        if self._seen and self._snapshot < self._store.history_us:
             self._seen = None  # versions were archived since the last call
         if self._seen is not None:
             found = self._near(limit)

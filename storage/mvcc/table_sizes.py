@@ -72,7 +72,7 @@ class TableSizes:
     def version_bytes(self) -> Sizes:
         """Return the bytes in the versions that are not archived, by table or index, without any read."""
         self._written_database()
-        return self._sizes.unarchived()
+        return self._sizes.outside_history()
 
     def estimate_bytes(self, storage: int) -> int:
         """Return the logical size of a table's rows without any read, from the mean size of its unarchived versions."""

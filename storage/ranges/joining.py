@@ -6,7 +6,7 @@ delete. They have the same events, but may have got to different points in remov
 | state                      | in the result                                                                    |
 | -------------------------- | -------------------------------------------------------------------------------- |
 | staged rows                | none: each copy has deleted the uncommitted ones and moved the others (`trim`)   |
-| the version archive        | both are first archived up to the later of their two points                      |
+| the history store        | both are first archived up to the later of their two points                      |
 | directly loaded rows       | the neighbor's get their commit timestamp, as in a replay                        |
 | the garbage queues         | the records of both                                                              |
 | row counts and sizes       | the sums                                                                         |
@@ -28,7 +28,7 @@ from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.comparison import as_committed
 from storage.encoding.bounds import Bounds
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
+    HISTORY_PREFIX,
     VALUES_PREFIX,
     stored_between,
     stored_under,
@@ -37,12 +37,12 @@ from storage.encoding.versions import (
 )
 from storage.erasure import ERASED_KEY, erased_us
 from storage.mvcc.garbage import DROPPED_INDEXES_PREFIX, DROPPED_PREFIX, HORIZON_KEY
+from storage.mvcc.history_store import RECORD_KEY
 from storage.mvcc.logical_sizes import VersionBytes
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCounts
 from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
 from storage.mvcc.trimming import trim_queue
 from storage.mvcc.value_store import PLACE_LENGTH
-from storage.mvcc.version_archive import RECORD_KEY
 from storage.view import BOUNDS_KEY, StorageView
 
 RECORDS_PER_STEP = 500
@@ -62,9 +62,9 @@ def join_views(view: StorageView, other: StorageView) -> Iterator[None]:
     has_staged = any(each.store.layers or each.layers.has_uncommitted for each in both)
     if not is_adjacent or has_staged or view.frontier != other.frontier:
         raise ValueError(f"view {other.path} cannot be joined to view {view.path}")
-    archived_us = max(each.garbage.archived_us for each in both)
+    history_us = max(each.garbage.history_us for each in both)
     for each in both:
-        while each.archive(archived_us + 1):
+        while each.move_to_history(history_us + 1):
             yield
     database = view.written_database()
     yield from trim_queue(database, view.bounds)  # a key of the neighbor would be queued twice
@@ -76,13 +76,13 @@ def join_views(view: StorageView, other: StorageView) -> Iterator[None]:
                     batch.put(key, value)
             write_batch(database, batch)
             yield
-    write_batch(database, _bookkeeping(view, other, archived_us))
+    write_batch(database, _bookkeeping(view, other, history_us))
 
 
 def _versions(view: StorageView) -> Iterator[tuple[bytes, bytes]]:
     """Yield the versions and large values. Those of an incomplete event, which comes again, have the key b""."""
     low, high = view.bounds
-    for prefix in (b"", ARCHIVE_PREFIX):
+    for prefix in (b"", HISTORY_PREFIX):
         for stored, value in stored_between(view.written_database(), prefix + low, prefix + high):
             committed = as_committed(view, stored[len(prefix) :])
             yield prefix + committed if timestamp_of(committed) <= view.snapshot else b"", value
@@ -101,7 +101,7 @@ def _queued(database: Any, other: StorageView) -> Iterator[tuple[bytes, bytes]]:
         yield from stored_under(source, queue)
 
 
-def _bookkeeping(view: StorageView, other: StorageView, archived_us: int) -> WriteBatch:
+def _bookkeeping(view: StorageView, other: StorageView, history_us: int) -> WriteBatch:
     """Return the write batch that makes the counts, sizes, bounds and times of `view` describe the keys of both."""
     batch, databases = WriteBatch(raw_mode=True), (view.written_database(), other.written_database())
     counts, other_counts = (RowCounts(stored_under(each, COUNTS_PREFIX)) for each in databases)
@@ -114,7 +114,7 @@ def _bookkeeping(view: StorageView, other: StorageView, archived_us: int) -> Wri
     for prefix, total in other_sizes.by_prefix.items():
         sizes.set(prefix, sizes.by_prefix.get(prefix, 0) + total)
     sizes.save(batch, HORIZON_KEY, max(view.horizon, other.horizon).to_bytes(8))
-    sizes.save(batch, RECORD_KEY, QUEUE_PREFIX + archived_us.to_bytes(8) + b"\xff" * 8)
+    sizes.save(batch, RECORD_KEY, QUEUE_PREFIX + history_us.to_bytes(8) + b"\xff" * 8)
     batch.put(ERASED_KEY, min(erased_us(view), erased_us(other)).to_bytes(8))
     bounds = Bounds(min(view.bounds.low, other.bounds.low), max(view.bounds.high, other.bounds.high))
     batch.put(BOUNDS_KEY, msgspec.msgpack.encode(bounds))

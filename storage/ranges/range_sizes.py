@@ -1,6 +1,6 @@
 """The size of a range's storage view, and the key that divides it into halves.
 
-The size is that of the keys and values outside the version archive, which the view maintains exactly, plus that of the
+The size is that of the keys and values outside the history store, which the view maintains exactly, plus that of the
 RocksDB files that consist only of archived versions. The size of all files would not do: right after a split, both
 halves still have all files of the whole.
 """
@@ -16,7 +16,7 @@ from storage.catalog.databases import Catalogs
 from storage.encoding.bounds import Bounds
 from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.large_values import logical_bytes
-from storage.encoding.versions import ARCHIVE_PREFIX, VALUES_PREFIX, VERSION_LENGTH, stored_under
+from storage.encoding.versions import HISTORY_PREFIX, VALUES_PREFIX, VERSION_LENGTH, stored_under
 from storage.mvcc.logical_sizes import bytes_of, database_prefixes
 from storage.mvcc.staged_writes import LAYERS_PREFIX
 from storage.mvcc.value_store import PLACE_LENGTH
@@ -25,7 +25,7 @@ from storage.view import StorageView
 KEYS_PER_STEP = 1500
 
 _KEY_IN_AREA = {
-    ARCHIVE_PREFIX: slice(PREFIX_LENGTH, -VERSION_LENGTH),
+    HISTORY_PREFIX: slice(PREFIX_LENGTH, -VERSION_LENGTH),
     VALUES_PREFIX: slice(PREFIX_LENGTH, -VERSION_LENGTH - PLACE_LENGTH),
     LAYERS_PREFIX: slice(PREFIX_LENGTH + 8, None),
 }
@@ -35,7 +35,7 @@ def size_bytes(view: StorageView) -> int:
     """Return the approximate size of a view's rows and index entries, including old versions. Reads no keys."""
     # The files of large values have both current and superseded ones, so they only give another lower bound.
     unarchived = max(sum(view.sizes.version_bytes().values()), sum(size for _, size in _files(view, VALUES_PREFIX)))
-    return unarchived + sum(size for _, size in _files(view, ARCHIVE_PREFIX))
+    return unarchived + sum(size for _, size in _files(view, HISTORY_PREFIX))
 
 
 def live_prefixes(catalogs: Catalogs) -> set[bytes]:
@@ -67,7 +67,7 @@ def history_bytes(view: StorageView) -> int:
     value_bytes = sum(size for _, size in _files(view, VALUES_PREFIX))  # current and superseded ones
     old_value_bytes = min(value_bytes, file_bytes * max(raw_bytes - needed_bytes, 0) // max(raw_bytes, 1))
     # Compression hides old versions from the first figure, and files with other keys hide them from the others.
-    old_bytes = max(file_bytes - needed_bytes, sum(size for _, size in _files(view, ARCHIVE_PREFIX)), old_value_bytes)
+    old_bytes = max(file_bytes - needed_bytes, sum(size for _, size in _files(view, HISTORY_PREFIX)), old_value_bytes)
     dropped_bytes = sum(size for prefix, size in sizes.items() if prefix in dropped or prefix[:4] in dropped)
     return old_bytes + (file_bytes - old_bytes) * dropped_bytes // max(all_bytes, 1)
 
@@ -78,7 +78,7 @@ def _key_of(stored: bytes) -> bytes:
 
 
 def _files(view: StorageView, area: bytes) -> list[tuple[bytes, int]]:
-    """Return (a key in the file, size) for the files of the version archive or of large values, in key order."""
+    """Return (a key in the file, size) for the files of the history store or of large values, in key order."""
     low, high = area + view.bounds.low, area + view.bounds.high
     return sorted(
         (_key_of(file["start_key"]), file["size"])
@@ -93,7 +93,7 @@ def middle_key(view: StorageView) -> Generator[None, None, bytes]:
     The generator yields every few milliseconds, and events may be applied in between. It reads part of one table or
     index. The result has no version suffix, so all versions of a key are on the same side.
     """
-    sizes, files = view.sizes.version_bytes(), _files(view, ARCHIVE_PREFIX)
+    sizes, files = view.sizes.version_bytes(), _files(view, HISTORY_PREFIX)
     half = (sum(sizes.values()) + sum(size for _, size in files)) // 2
     below, middle, previous = 0, b"", b""
     for prefix in sorted(sizes):

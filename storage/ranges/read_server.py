@@ -119,7 +119,7 @@ class _OpenScan(NamedTuple):
 
     request: ScanRequest
     view: StorageView
-    reads_archive: bool
+    reads_history: bool
 
 
 class _Measurement(NamedTuple):
@@ -311,7 +311,7 @@ class ReadServer:
             return view
         store = view.store
         low, high = max(low, view.bounds.low), min(high, view.bounds.high)
-        name = _OpenScan(request, view, snapshot < store.archived_us)
+        name = _OpenScan(request, view, snapshot < store.history_us)
         scan = self._take_kept(name) if self._kept else None
         pushed = prepared(request.pushdown) if request.pushdown and ENABLED.storage_pushdown else None
         if projection is None:

@@ -70,7 +70,7 @@ LIMITS: dict[str, tuple[float, ...]] = {
     "journal.remote.shares.HOT_KEYS_MAX": (2, 5000),
     "journal.remote.shares.SHORT_BYTES_MAX": (0, 0, 32),
     "storage.cache.recent_writes.KEYS_MAX": (4, 4, 10_000),
-    "storage.maintenance.ARCHIVE_AFTER_US": (100_000,),
+    "storage.maintenance.HISTORY_AFTER_US": (100_000,),
     "storage.maintenance.COLLECT_SECONDS": (0.5,),
     "storage.mvcc.staged_writes.ROWS_PER_STEP": (8,),
     "storage.ranges.joining.RECORDS_PER_STEP": (5, 500),

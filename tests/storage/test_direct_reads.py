@@ -146,7 +146,7 @@ def test_random_histories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed:
         actions: dict[Callable[[], object], int] = {
             lambda: host.commit(random_rows(chance, host.states[-1], 3)): 30,
             lambda: host.commit(random_rows(chance, host.states[-1], 30), host.flush): 2,
-            lambda: main.archive(chance.randint(0, main.snapshot)): 5,
+            lambda: main.move_to_history(chance.randint(0, main.snapshot)): 5,
             lambda: main.collect(main.snapshot - 40): 2,
             lambda: main.files.database.compact_range(None, None): 1,
             host.refresher.poll: 5,
@@ -171,7 +171,7 @@ def test_random_histories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed:
             wanted = sorted([pair for pair in rows.items() if low <= pair[0] < high], reverse=reverse)
             scans.append((store.scan(low, high, snapshot, reverse=reverse), wanted))
             files = store.tables.files
-            seen.update(layers=bool(files.layers), archive=snapshot < files.archived_us, ahead=files.commit_ts > newest)
+            seen.update(layers=bool(files.layers), archive=snapshot < files.history_us, ahead=files.commit_ts > newest)
 
     with_host(tmp_path, test)
     assert len(+seen) == 3 or FUZZ
@@ -279,7 +279,7 @@ def test_files_are_right_after_every_ingestion(tmp_path: Path, monkeypatch: pyte
             for snapshot, rows in enumerate(host.states if host.store.tables else ()):
                 check_reads(host.store, snapshot, rows)
             with closing(StorageView(crashed(main, tmp_path / "crash"))) as after:
-                while after.archive(after.snapshot + 1):
+                while after.move_to_history(after.snapshot + 1):
                     pass
                 for snapshot in range(after.snapshot + 1):
                     assert dict(all_pairs(after.store.scan(TABLE, END, snapshot))) == host.states[snapshot]

@@ -168,7 +168,7 @@ def test_a_start_waits_neither_for_the_event_log_nor_for_moves(tmp_path: Path, m
     """Crash after a large event that the storage view has flushed, and two later events that it has not."""
     disk = SimulatedDisk()
     monkeypatch.setattr("storage.view.FLUSH_STAGED_BYTES", 40_000)
-    monkeypatch.setattr("storage.maintenance.ARCHIVE_INTERVAL_SECONDS", 0.01)
+    monkeypatch.setattr("storage.maintenance.HISTORY_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr("journal.log.event_log.EventLog.write_some", lambda log: False)
     monkeypatch.setattr("journal.log.event_log.EventLog.reserve", lambda log, size: True)
     monkeypatch.setattr("journal.runtime.compaction.LogCompactor.begin", lambda keeper: None)

@@ -26,7 +26,7 @@ from storage.comparison import stored_contents
 from storage.encoding import keys, large_values
 from storage.encoding.rows import decode_stored, encode_row
 from storage.encoding.versions import VALUES_PREFIX, read_options, stored_under
-from storage.mvcc import logical_sizes, scans, sorted_loads, staged_writes, value_store, version_archive
+from storage.mvcc import history_store, logical_sizes, scans, sorted_loads, staged_writes, value_store
 from storage.mvcc import store as mvcc
 from storage.store import Scan
 from storage.view import StorageView
@@ -45,7 +45,7 @@ TINY = (
     (row_pages, "ROWS_MIN", 0),
     (mvcc, "NEAR_ROWS", 3), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2),
     (logical_sizes, "KEYS_PER_STEP", 1), (mvcc, "FILTERED", read_options(skipped_max=2, uses_filters=True)),
-    *[(module, "LIMITED", read_options(skipped_max=2)) for module in (mvcc, scans, version_archive)],
+    *[(module, "LIMITED", read_options(skipped_max=2)) for module in (mvcc, scans, history_store)],
     (large_values, "UNCHANGED_BYTES_MIN", 12), (value_store, "SEPARATE_BYTES_MIN", 30),
     (view_module, "SEPARATE_BYTES_MIN", 30),
 )  # fmt: skip
@@ -112,7 +112,7 @@ class History:
         view, chance = self.view, self.random
         oldest = min([view.snapshot + 1, *[snapshot for snapshot, _ in self.reads]])
         view.move()
-        view.archive(min(oldest, view.snapshot) + 1, keys_max=chance.choice([1, 100]))
+        view.move_to_history(min(oldest, view.snapshot) + 1, keys_max=chance.choice([1, 100]))
         if chance.random() < 0.2:
             view.collect(oldest - chance.choice([0, 50]), keys_max=chance.choice([1, 100]))
         if chance.random() < 0.2:
@@ -136,7 +136,7 @@ class History:
         self.met.update(
             fronts=len(store.first_live_keys.starts), layers=len(store.layers), pages=store.cache.column_bytes
         )
-        self.met.update(past=snapshot < store.archived_us, collected=view.horizon)
+        self.met.update(past=snapshot < store.history_us, collected=view.horizon)
 
     def _measuring(self) -> Iterator[None]:
         rows = seen(self.versions, self.view.snapshot)
@@ -222,7 +222,7 @@ def test_an_emptied_queue_has_no_rows_of_other_tables(tmp_path: Path) -> None:
     view.apply([_event(2, [(key, b"", int(WriteKind.DELETE)) for key in jobs])])
     for _ in range(3):
         assert _rest(view.store.scan(TABLES[1], keys.successor(TABLES[1]), 20)) == []
-        view.archive(21)
+        view.move_to_history(21)
     assert view.store.first_live_keys.starts
     view.close()
 
@@ -238,7 +238,7 @@ def test_a_long_scan_does_not_see_a_loaded_row_that_was_deleted_before_it_began(
     scan = view.store.scan(TABLES[0], keys.successor(TABLES[0]), 20)
     while view.move():
         pass
-    assert view.archive(21)
+    assert view.move_to_history(21)
     assert _rest(scan) == [KEYS[0], KEYS[2]]
     del scan
     view.close()

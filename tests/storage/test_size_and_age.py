@@ -68,8 +68,8 @@ def commit(view: StorageView, written: Iterable[bytes], value: bytes) -> None:
     view.apply([event(view.frontier.position + 1, [(each, value, kind) for each in written])])
 
 
-def archive(view: StorageView) -> None:
-    while view.archive(view.snapshot + 1):
+def move_to_history(view: StorageView) -> None:
+    while view.move_to_history(view.snapshot + 1):
         pass
 
 

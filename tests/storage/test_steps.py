@@ -53,14 +53,14 @@ def check(view: StorageView) -> None:
 @pytest.mark.parametrize("archived", [0, 2, SUPERSEDED])
 def test_archiving_and_collecting_resume_within_a_record(tmp_path: Path, archived: int) -> None:
     view = replay(events_of(HISTORY), tmp_path)
-    for work, count in ((StorageView.archive, archived), (StorageView.collect, SUPERSEDED)):
+    for work, count in ((StorageView.move_to_history, archived), (StorageView.collect, SUPERSEDED)):
         for number in range(count):
             assert work(view, 100) == 1
             if number == 1:
                 view.close()
                 view = StorageView(tmp_path)
             check(view)
-    assert not view.archive(100)
+    assert not view.move_to_history(100)
     assert not view.collect(100)
     assert [(stored[:-8], value) for stored, value in contents(view)] == model(HISTORY, 100)
     view.close()

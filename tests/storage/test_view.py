@@ -121,7 +121,7 @@ def test_reads_garbage_and_replay(
     check(snapshot)
     check(view.snapshot)
     assert view.sizes.row_count(1000).rows == len(model(history, view.snapshot))
-    while view.archive(min(settled, view.snapshot), keys_max=2):
+    while view.move_to_history(min(settled, view.snapshot), keys_max=2):
         pass
     check(snapshot)
     check(view.snapshot)

@@ -134,7 +134,7 @@ def test_reads_are_right_whatever_was_read_before(
             now = view.snapshot
             begun += [(now, reading(view.store, read, seen(versions, now), now)) for read in old_reads]
             begun = [each for each in begun if next(each[1], each) is None]
-            view.archive(min([past, *[snapshot for snapshot, _ in begun]]), keys_max=1)
+            view.move_to_history(min([past, *[snapshot for snapshot, _ in begun]]), keys_max=1)
         for _, each in begun:
             for _ in each:
                 pass

@@ -55,7 +55,7 @@ def test_an_old_view_is_counted_once(tmp_path: Path, monkeypatch: pytest.MonkeyP
     ("change", "value_bytes"),
     [
         (lambda view: view.apply([event(3, [(KEYS[1], b"d", UPDATE)])]), 4),
-        (lambda view: view.archive(100), 5),
+        (lambda view: view.move_to_history(100), 5),
         (lambda view: view.collect(100), 5),
     ],
 )

@@ -89,7 +89,7 @@ def test_rows_are_written_in_place_and_equal_the_replay(tmp_path: Path, size: in
     replayed = replay(events, tmp_path / "replay")
     assert compare(view, replayed) == []
     assert list(contents(replayed, 10)) == list(contents(view, 10))
-    while view.archive(30):
+    while view.move_to_history(30):
         pass
     assert compare(view, replayed) == []
     assert view.store.get(ROWS + b"0005", 20) == b"row"

@@ -28,7 +28,7 @@ from journal.runtime.lifecycle import Lifetime
 from storage import maintenance, view_files
 from storage.comparison import compare
 from storage.maintenance import POSTPONED_FILES_MAX, schedule_compactions
-from storage.mvcc import sorted_loads, staged_writes, version_archive
+from storage.mvcc import history_store, sorted_loads, staged_writes
 from storage.view import StorageView
 from tests.journal.remote.test_client import until
 from tests.storage.mvcc.test_new_relations import ROWS, TABLE, is_empty, whole
@@ -211,9 +211,9 @@ def test_changes_of_an_indexed_table_use_files_and_are_archived(
         if step in (4, 10):
             assert_recovers(view, events, tmp_path / f"moving{step}")
     assert files >= {f"{ROWS.hex()}-1.load", "move.load"}
-    while view.archive(31):
+    while view.move_to_history(31):
         pass
-    assert len([*version_archive.versions(view.written_database())]) == len(changed) * (3 if value else 4)
+    assert len([*history_store.versions(view.written_database())]) == len(changed) * (3 if value else 4)
     assert scanned(view.store, 20) == before
     assert_equals_replay(view, events, tmp_path / "replay")
 

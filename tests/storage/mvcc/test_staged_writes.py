@@ -19,7 +19,7 @@ from storage.catalog.objects import encode_object
 from storage.comparison import compare, contents
 from storage.mvcc import staged_writes
 from storage.mvcc.catalog_history import CATALOG_PREFIX
-from storage.mvcc.version_archive import RECORD_KEY
+from storage.mvcc.history_store import RECORD_KEY
 from storage.view import StorageView
 from tests.storage.replaying import replay
 from tests.storage.test_view import END, KEYS, PREFIX, event, events_of, model, scanned, table_record
@@ -103,7 +103,7 @@ def test_every_snapshot_sees_whole_events(
                 view.move()
                 check(view, history)
             for _ in range(settles):
-                view.archive(oldest, keys_max=1)
+                view.move_to_history(oldest, keys_max=1)
                 check(view, history)
             for scan, reverse in begun:
                 found = []

@@ -23,7 +23,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.large_values import MARK, apply_patch, make_patch
 from storage.encoding.rows import decode_stored, encode_row, other_encodings
-from storage.encoding.versions import ARCHIVE_PREFIX, VALUES_PREFIX, DamagedView, stored_under
+from storage.encoding.versions import HISTORY_PREFIX, VALUES_PREFIX, DamagedView, stored_under
 from storage.erasure import erase_view
 from storage.mvcc import value_store
 from storage.mvcc.garbage import dropped_record
@@ -99,18 +99,18 @@ def view(tmp_path: Path) -> Iterator[StorageView]:
 def test_a_value_is_stored_once_until_its_last_version_expires(view: StorageView, ways: tuple[str, ...]) -> None:
     for way in ways:
         commit(view, way)
-    for step in (lambda: False, view.move, lambda: view.archive(31)):
+    for step in (lambda: False, view.move, lambda: view.move_to_history(31)):
         while step():
             pass
         for position in (1, 2, 3):
             assert read(view, position) == rows(position) == {key: view.store.get(key, position * 10) for key in KEYS}
         assert finish(view.sizes.measure_sizes())[LOW] == sum(len(key + row) for key, row in rows(3).items())
-    assert (count(view), count(view, LOW), count(view, ARCHIVE_PREFIX)) == (4, 0, 4 * (ways[0] == "inline"))
+    assert (count(view), count(view, LOW), count(view, HISTORY_PREFIX)) == (4, 0, 4 * (ways[0] == "inline"))
     view.apply([event(4, [(KEYS[0], b"", WriteKind.DELETE), (KEYS[1], encode_row([4, None]), WriteKind.UPDATE)])])
     view.collect(40)
     assert read(view, 3) == rows(3)
     view.collect(41)
-    assert (count(view), count(view, ARCHIVE_PREFIX)) == (2, 0)
+    assert (count(view), count(view, HISTORY_PREFIX)) == (2, 0)
     view.written_database().put(*dropped_record(LOW[:4], 40))
     view.collect(41)
     assert count(view) == 0

@@ -11,8 +11,8 @@ import pytest
 from journal.event import WriteKind
 from storage.encoding.versions import inverted, timestamp_of
 from storage.mvcc.garbage import with_queue
+from storage.mvcc.history_store import superseded_at
 from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
-from storage.mvcc.version_archive import superseded_at
 from storage.ranges.range_map import RANGE_PREFIX
 from storage.view import StorageView
 from tests.storage.test_view import KEYS, event, events_of

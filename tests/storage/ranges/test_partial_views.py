@@ -21,7 +21,7 @@ from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, Write, WriteKind
 from storage import view as view_module
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
-from storage.encoding.versions import ARCHIVE_PREFIX
+from storage.encoding.versions import HISTORY_PREFIX
 from storage.erasure import ERASED_KEY, erased_us
 from storage.mvcc import staged_writes, trimming
 from storage.mvcc.logical_sizes import finish
@@ -141,7 +141,7 @@ class Ranges:
     def joined(self, view: StorageView, other: StorageView) -> StorageView:
         """Join checkpoints of two views, and check the result at every snapshot that both have."""
         copies = [self.half(each, each.bounds) for each in (view, other)]
-        self.met["joined with other archives"] += view.garbage.archived_us != other.garbage.archived_us
+        self.met["joined with other archives"] += view.garbage.history_us != other.garbage.history_us
         self.met["joined with other horizons"] += view.horizon != other.horizon
         self.met["joined with direct loads"] += bool(other.store.direct_loads)
         self.met["joined with layers"] += bool(other.store.layers)
@@ -180,7 +180,7 @@ class Ranges:
         self.dealer.move()
         self.alone.move()
         for view in (self.random.choice(self.dealer.views), self.alone):
-            view.archive(view.snapshot + 1 - self.random.choice([0, 50]), keys_max=self.random.choice([1, 100]))
+            view.move_to_history(view.snapshot + 1 - self.random.choice([0, 50]), keys_max=self.random.choice([1, 100]))
             view.collect(view.snapshot - self.random.choice([100, 300]))
             if self.random.random() < 0.1:
                 view.store.drop_caches()
@@ -287,14 +287,14 @@ def test_a_system_view_made_from_a_whole_view_keeps_its_system_keys(tmp_path: Pa
     view = small_view(tmp_path / "view", ALL_KEYS)
     view.apply([ddl(1, [table_write(20000, 1000), (SEQUENCE, b"1", INSERT), (row_key(1000, 1), b"a", INSERT)])])
     view.apply([event(2, [(SEQUENCE, b"2", UPDATE), (row_key(1000, 1), b"b", UPDATE)])])
-    assert view.archive(100)
+    assert view.move_to_history(100)
     assert [*view.trim(*SYSTEM_KEYS)] == []
     view.apply([event(3, [(SEQUENCE, b"3", UPDATE), (row_key(1000, 2), b"c", INSERT)])])
     assert [view.store.get(SEQUENCE, snapshot) for snapshot in (10, 20, 30)] == [b"1", b"2", b"3"]
     assert view.catalogs.first.table(20000).storage == 1000
     assert (view.sizes.row_count(1000).rows, view.sizes.estimate_bytes(1000)) == (0, 0)
     stored = view.written_database().items()
-    assert not any(row_key(1000, 1) in key + value or key.startswith(ARCHIVE_PREFIX) for key, value in stored)
+    assert not any(row_key(1000, 1) in key + value or key.startswith(HISTORY_PREFIX) for key, value in stored)
     view.close()
 
 

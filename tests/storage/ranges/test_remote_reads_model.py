@@ -105,7 +105,7 @@ class History:
             if node.is_following:
                 node.catch_up()
             for view in node.views:
-                view.archive(view.snapshot - chance.choice([0, 50]))
+                view.move_to_history(view.snapshot - chance.choice([0, 50]))
             if chance.random() < 0.1:
                 for channel in [*node.endpoint.channels]:
                     channel.close()

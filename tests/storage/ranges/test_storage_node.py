@@ -57,8 +57,8 @@ def _timing(monkeypatch: pytest.MonkeyPatch) -> None:
         (storage_node, "TICK_SECONDS", 0.02), (storage_node, "UNWANTED_SECONDS", 0.05),
         (storage_node, "RETRY_SECONDS", 0.01), (storage_node, "RETRY_SECONDS_MAX", 0.1),
         (storage_node, "FLUSH_SECONDS", 0.5), (storage_node, "COLLECT_SECONDS", 0.1),
-        (maintenance, "COLLECT_SECONDS", 0.1), (maintenance, "ARCHIVE_INTERVAL_SECONDS", 0.1),
-        (maintenance, "ARCHIVE_AFTER_US", 0), (trimming, "KEYS_PER_STEP", 20), (staged_writes, "ROWS_PER_STEP", 8),
+        (maintenance, "COLLECT_SECONDS", 0.1), (maintenance, "HISTORY_INTERVAL_SECONDS", 0.1),
+        (maintenance, "HISTORY_AFTER_US", 0), (trimming, "KEYS_PER_STEP", 20), (staged_writes, "ROWS_PER_STEP", 8),
         (links, "TICK_SECONDS", 0.05), (commits, "LEADER_SECONDS_MAX", 600), (client_module, "LEADER_SECONDS_MAX", 600),
     ):  # fmt: skip
         monkeypatch.setattr(module, name, value)

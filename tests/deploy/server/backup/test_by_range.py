@@ -83,7 +83,7 @@ class History(NamedTuple):
 def replay(data: Path, path: Path, bounds: Bounds, position: int, *, collects: bool = False) -> None:
     with closing(StorageView(path, bounds=bounds)) as view:
         apply_all(view, JournalReader(data).events(0, position))
-        while view.archive(view.snapshot + 1):
+        while view.move_to_history(view.snapshot + 1):
             pass
         while collects and view.collect(view.snapshot + 1):
             pass

@@ -18,9 +18,9 @@ def test_a_scan_seeks_in_the_state_at_its_start(tmp_path: Path) -> None:
     for position, (key, kind) in enumerate(written, 1):
         writes = [(key, b"%d" % position, int(kind))]
         view.apply([Event(position, position * 10, position, (0, "", ""), [], [], 0, False, [], False, writes)])
-    assert view.archive(35)
+    assert view.move_to_history(35)
     scan = view.store.scan(low, keys.successor(low), 20)
-    assert view.archive(view.snapshot + 1)
+    assert view.move_to_history(view.snapshot + 1)
     found = []
     while not scan.done:
         found += scan.fetch(10)

@@ -1,6 +1,6 @@
-"""The version archive: superseded row versions, stored separately from current data.
+"""The history store: superseded row versions, stored separately from current data.
 
-    key + commit timestamp ──archive──▶ ARCHIVE_PREFIX + key + commit timestamp ──collect──▶ deleted
+    key + commit timestamp ──archive──▶ HISTORY_PREFIX + key + commit timestamp ──collect──▶ deleted
        superseded, and no open snapshot needs it           older than the retention period
 
 An old version is kept for the retention period, a day or more, for AS OF queries and change streams. If it stayed next
@@ -31,7 +31,7 @@ from storage import steps
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
+    HISTORY_PREFIX,
     LIMITED,
     VERSION_LENGTH,
     check,
@@ -59,7 +59,7 @@ def superseded_at(record: bytes) -> int:
     return int(_U64.unpack_from(record, keys.PREFIX_LENGTH)[0]) if record else 0
 
 
-def is_archivable(key: bytes) -> bool:
+def belongs_in_history(key: bytes) -> bool:
     """Check whether superseded versions of `key` get moved to the archive, a separate key range.
 
     This holds for user tables and indexes, but not for the catalog, sequences and other system data.
@@ -92,7 +92,7 @@ def next_versions(
         suffix = inverted(superseded_at(stored))
         for key in decode_keys(value):
             done += 1
-            if is_archivable(key):
+            if belongs_in_history(key):
                 superseding.append(key + suffix)
                 records.append(stored)
         record = stored
@@ -101,7 +101,9 @@ def next_versions(
         found, count = _find_superseded(database, superseding)
         record = records[count - 1]
         queued = decode_keys(next(stored_between(database, record, high))[1])
-        end = [place for place, key in enumerate(queued, 1) if is_archivable(key)][count - 1 - records.index(record)]
+        end = [place for place, key in enumerate(queued, 1) if belongs_in_history(key)][
+            count - 1 - records.index(record)
+        ]
         if queued[end:]:
             remainder = record[:-8] + _U64.pack(int.from_bytes(record[-8:]) + _SPLIT_INCREMENT)
             batch.put(record, msgspec.msgpack.encode(queued[:end]))
@@ -153,5 +155,5 @@ def _find_superseded(database: Any, superseding: list[bytes]) -> tuple[dict[byte
 
 def versions(database: Any, low: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
     """Yield every archived version from the key `low` on as (original stored key, value), in key order."""
-    for stored, value in stored_between(database, ARCHIVE_PREFIX + low, keys.successor(ARCHIVE_PREFIX)):
-        yield stored[len(ARCHIVE_PREFIX) :], value
+    for stored, value in stored_between(database, HISTORY_PREFIX + low, keys.successor(HISTORY_PREFIX)):
+        yield stored[len(HISTORY_PREFIX) :], value
