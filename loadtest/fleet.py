@@ -31,7 +31,7 @@ Pair = tuple[str, str]
 
 
 class LocalFleet(Service):
-    """`boreal serve --regions`. Clients of the second region are relayed by the host of the first."""
+    """`boreal serve --regions`. Clients of the second region are proxied by the host of the first."""
 
     flags = ("--regions", ",".join(REGIONS), "--zones", "1")
 

@@ -101,7 +101,7 @@ class WorkerHandle(Protocol):
     """A session's handle on the forked worker that continues its work."""
 
     def follow(self) -> Work:
-        """Relay the worker's messages until it ends, and return its result or raise its error."""
+        """Forward the worker's messages until it ends, and return its result or raise its error."""
 
 
 class Offloaded(BaseException):

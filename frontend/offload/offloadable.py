@@ -8,7 +8,7 @@
 
 A forked process has the same snapshot, uncommitted writes, settings, schema, and plans by construction, so nothing is
 undone or restarted. `WorkerPool.offload` returns in the worker, which continues, and raises `Offloaded` in the node,
-which then relays the worker's messages.
+which then forwards the worker's messages.
 
 The worker sends back the output for the client, the return value or error of `work`, and its changes to the session
 (`frontend.offload.state_transfer`). Every other effect must be local to the process or requested from the node

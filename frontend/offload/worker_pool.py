@@ -1,4 +1,4 @@
-"""The node's side of offloading: forking a bounded number of workers, relaying their messages, and ending them.
+"""The node's side of offloading: forking a bounded number of workers, forwarding their messages, and ending them.
 
 A fork blocks all sessions for 3 to 20 ms, and slows the node for as long again. Forks are therefore limited to
 1/`FORK_SHARE` of the time and happen in order of arrival, and at most `forked_workers_max` workers run concurrently. A
@@ -367,7 +367,7 @@ class Worker:
             self.end()
 
     def follow(self) -> Work:
-        """Relay the worker's output and serve its requests until it ends; return its result or raise its error.
+        """Forward the worker's output and serve its requests until it ends; return its result or raise its error.
 
         Raises:
             LockConflict: The statement must wait for another transaction and then be retried.

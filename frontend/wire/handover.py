@@ -34,20 +34,20 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Client(msgspec.Struct, frozen=True):
-    """What accompanies a client's socket, which may be the end of a relay and so says nothing about the client.
+    """What accompanies a client's socket, which may be the end of a proxy and so says nothing about the client.
 
     Attributes:
         address, port: Where the client is. Access rules, policies and logs use these.
         protocol: What the socket carries:
             `tls`: PostgreSQL's protocol in TLS, after an SSLRequest that has been answered.
             `direct_tls`: The same without an SSLRequest.
-            `plain`: PostgreSQL's protocol, from loopback or a relay whose own connection to the client is private.
+            `plain`: PostgreSQL's protocol, from loopback or a proxy whose own connection to the client is private.
             `https`: HTTP in TLS.
         received: The start of that input, which has already been read.
         endpoint: The endpoint that the client has connected to and must log in at, or None for the node's own.
         move: Set if the socket comes from a node of the same cluster, with a session that has already logged in.
         server: The address and port that the client has connected to, if they are known.
-        end_point: For `plain`, the channel binding data of the relay's TLS session, if there is one.
+        end_point: For `plain`, the channel binding data of the proxy's TLS session, if there is one.
         knows_scram: False for the console, which sends a password in the same way as a token.
     """
 

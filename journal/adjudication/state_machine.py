@@ -34,7 +34,7 @@ class Frontier(NamedTuple):
     commit_ts: int
 
 
-class Relay(Protocol):
+class FeedOutput(Protocol):
     """Passes applied entries on to other nodes, without the decoded rows that a subscriber of large events costs."""
 
     def published(self, events: list[Event]) -> None:
@@ -59,7 +59,8 @@ class StateMachine:
         is_publishing: True between the first and the last part of a large event.
         held_position: The subscribers already have the events up to this position, and get only the last part of a
             large one. It is infinite while the node waits for its first subscriber, which replays what it lacks.
-        relay: Set while nodes outside the Raft cluster follow this one. It is not given events from a peer's feed.
+        feed_output: Set while nodes outside the Raft cluster follow this one. It is not given events from a peer's
+            feed.
     """
 
     def __init__(self, events: EventLog, adjudicator: Adjudicator, load: FragmentLoader) -> None:
@@ -72,7 +73,7 @@ class StateMachine:
         self._early: Subscriber | None = None  # the subscriber whose storage view `staging.ahead` feeds
         self.is_publishing = False
         self.held_position: float = 0
-        self.relay: Relay | None = None
+        self.feed_output: FeedOutput | None = None
 
     def apply(self, index: int, timestamp: int, proposals: list[Proposal]) -> list[Verdict]:
         """Adjudicate a batch of proposals, publish the resulting events, and return one verdict per proposal."""
@@ -105,8 +106,8 @@ class StateMachine:
         if events:
             self._events.append_later(index, events)
             self._publish(events)
-            if self.relay is not None:
-                self.relay.published(events)
+            if self.feed_output is not None:
+                self.feed_output.published(events)
         if len(self.staging):
             self.expire()
         return verdicts
@@ -114,8 +115,8 @@ class StateMachine:
     def stage(self, index: int, fragment: Fragment) -> None:
         """Keep one batch of a large transaction's writes, from Raft entry `index`, until its proposal arrives."""
         transaction = self.staging.add(index, fragment)
-        if transaction is not None and self.relay is not None:
-            self.relay.staged(transaction, fragment)
+        if transaction is not None and self.feed_output is not None:
+            self.feed_output.staged(transaction, fragment)
 
     def abandon(self, txids: Iterable[int]) -> None:
         """Drop the fragments of these transactions."""
@@ -173,10 +174,10 @@ class StateMachine:
                 self._publish([event])
                 if event.more:
                     yield True
-        if self.relay is not None:
+        if self.feed_output is not None:
             is_summarized = len(staged.summaries) == staged.fragments_count
             summarized = self._parts_of(proposal, staged, verdict, staged.summaries) if is_summarized else None
-            self.relay.concluded(staged, self._whole_end_of(proposal, staged, verdict), summarized)
+            self.feed_output.concluded(staged, self._whole_end_of(proposal, staged, verdict), summarized)
         self.staging.drop(proposal.txid)
 
     def _parts_of(

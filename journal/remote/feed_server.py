@@ -121,7 +121,7 @@ class _Reader:
 
 
 class FeedServer:
-    """Serves the events of one replica. Implements `journal.adjudication.state_machine.Relay`.
+    """Serves the events of one replica. Implements `journal.adjudication.state_machine.FeedOutput`.
 
     Args:
         confirm: Calls back once the replica has every commit that has been acknowledged anywhere.
@@ -163,7 +163,7 @@ class FeedServer:
                 reader.wants_fragment(None)
                 reader.wants_fragment = reader.fragments = None
         if not (self.receivers or self.trees.places):
-            self._machine.relay = None
+            self._machine.feed_output = None
 
     def heard(self, channel: Channel) -> None:
         """Record that a client is responsive, and tell it of large transactions that have ended."""
@@ -324,7 +324,7 @@ class FeedServer:
                 reader.has_rows, reader.share = request.has_rows, request.interest.share
                 self.receivers[channel] = reader
                 self.trees.add(channel, request.interest, request.address)
-                self._machine.relay = self
+                self._machine.feed_output = self
                 self._replica.applier.mark_active()
             reply(page)
 

@@ -49,7 +49,7 @@ COMMANDS = {
         "except for `profile = postgres` and `idle_seconds = 1`. In each region, one client commits to a table of "
         "1,000 rows all the time, and two more repeat an operation on that table. The figures are whole latencies, "
         "including CPU time and TLS handshakes, divided by the mean round trip. Up to a count of 100, p99 is the "
-        "maximum. Clients connect to the host of their region's voter, so they are not relayed.",
+        "maximum. Clients connect to the host of their region's voter, so they are not proxied.",
     ),
     "throughput": Command(
         "More gateways and storage nodes",

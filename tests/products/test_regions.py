@@ -32,7 +32,7 @@ def load_balancer(ports: list[int]) -> Iterator[str]:
             for port in ports:
                 with socket.socket() as node:
                     if not node.connect_ex(("127.0.0.1", port)):
-                        relay({node: self.request, self.request: node})
+                        proxy({node: self.request, self.request: node})
                         return
 
     with ThreadingTCPServer(("127.0.0.1", 0), Forwarder) as server:
@@ -44,7 +44,7 @@ def load_balancer(ports: list[int]) -> Iterator[str]:
             server.shutdown()
 
 
-def relay(peers: dict[socket.socket, socket.socket]) -> None:
+def proxy(peers: dict[socket.socket, socket.socket]) -> None:
     """Copy the bytes of each socket to its peer, until one of them closes."""
     with suppress(ConnectionError):
         for each in peers:

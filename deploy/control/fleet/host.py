@@ -22,7 +22,7 @@ from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, H
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.growth import Growth
-from deploy.control.fleet.host_keys import JOIN, LINK, RELAY
+from deploy.control.fleet.host_keys import JOIN, LINK, PROXY
 from deploy.control.fleet.identity import ensure_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
@@ -31,8 +31,8 @@ from deploy.control.fleet.monitor import SCRUB, FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
 from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.port import FleetPort
+from deploy.control.fleet.proxy import Proxy
 from deploy.control.fleet.registry import MEMBERS, Registry
-from deploy.control.fleet.relay import Relay
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.scaling import lacks_replicas
@@ -171,9 +171,9 @@ class FleetHost:
         self.override: Override = self._registry.override
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         self._growth = Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
-        relay = self._relay = Relay(settings, control, links, tasks, store, supervisor, loads, trust.contexts[1])
-        self.destinations: Destinations = relay
-        handlers = {LINK: trust.guard(links.endpoint.admit), RELAY: trust.guard(relay.serve)}
+        proxy = self._proxy = Proxy(settings, control, links, tasks, store, supervisor, loads, trust.contexts[1])
+        self.destinations: Destinations = proxy
+        handlers = {LINK: trust.guard(links.endpoint.admit), PROXY: trust.guard(proxy.serve)}
         handlers[JOIN] = admission.tls, admission.serve_join
         port = FleetPort(handlers, self._nodes.find, supervisor, tasks)
         for each in sockets:
@@ -210,7 +210,7 @@ class FleetHost:
             logger.warning("waiting to join the fleet: %s", reason or "no seed has answered")
         with contextlib.suppress(TimeoutError, Unavailable):  # it continues in the background
             await asyncio.wait_for(self._comparison.compare(), CATCH_UP_SECONDS_MAX)
-        self._relay.caught_up.set()
+        self._proxy.caught_up.set()
 
         def is_complete() -> bool:
             member_count = sum(node.state == "member" for node in state.placements[SYSTEM].nodes)

@@ -27,7 +27,7 @@ from deploy.server.certificates import derive_authority, derive_secret, load_pai
 from journal.durable_files import replace_file
 
 FILE_NAME = "host.key"
-LINK, RELAY, JOIN = "host", "relay", "join"
+LINK, PROXY, JOIN = "host", "relay", "join"
 """The TLS server names under which a host itself is reached on its fleet port."""
 _HOSTS = "hosts"
 _ALWAYS = datetime.datetime(1970, 1, 1), datetime.datetime(9999, 1, 1)
@@ -166,7 +166,7 @@ def _public_key(certificate: bytes) -> ec.EllipticCurvePublicKey:
 
 
 def _names(host: str) -> list[str]:
-    return [host, LINK, RELAY]
+    return [host, LINK, PROXY]
 
 
 def _common_name(name: x509.Name) -> str:

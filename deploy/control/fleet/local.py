@@ -64,7 +64,7 @@ _REVIVE_NAME = "revive"
 class FleetFaults:
     """Writes the `faults_file` of each host on this machine. Hosts are given by index.
 
-    A fault applies to the host's own connections, to the clients that it relays, and to all its nodes.
+    A fault applies to the host's own connections, to the clients that it proxies, and to all its nodes.
     """
 
     def __init__(self, hosts: Sequence[ServiceSettings]) -> None:

@@ -4,7 +4,7 @@ An account exists as soon as it has an access key or a cluster. It has a record 
 The default shares apply only while there are several accounts.
 
 An account pays only for clients that have logged in, and for calls that it has signed. Until then the source address
-pays (`relay_slots`, `journal.pending_connections`).
+pays (`proxy_slots`, `journal.pending_connections`).
 """
 
 from __future__ import annotations

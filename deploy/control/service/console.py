@@ -43,7 +43,7 @@ class ServiceConsole:
         self._supervisor = supervisor
         self._connections = connections
         self._browsers = BrowserPolicy([settings.api_host])
-        self._relays: set[asyncio.Task[None]] = set()
+        self._proxies: set[asyncio.Task[None]] = set()
         self._sessions: dict[web.WebSocketResponse, Callable[[], None]] = {}  # with the release of the slot
 
     @property
@@ -55,22 +55,22 @@ class ServiceConsole:
         )
         routes = [
             web.get("/", _index),
-            web.get("/console/sql/{identifier}", self._relay),
+            web.get("/console/sql/{identifier}", self._proxy),
             *console_routes(lambda _: site),
         ]
         return [web.get(route.path, partial(self._guard, route.handler)) for route in routes]
 
     async def close(self, _: web.Application) -> None:
         """End all WebSockets (aiohttp's `on_shutdown` signal)."""
-        for relay in self._relays:
-            relay.cancel()
+        for proxy in self._proxies:
+            proxy.cancel()
 
     async def _guard(self, handler: Handler, request: web.Request) -> web.StreamResponse:
         if self._settings.api_uses_tls and not request.secure:
             raise web.HTTPForbidden(text="TLS is required: use a URL that starts with https://\n")
         return await self._browsers.refuse_foreign(request, handler)
 
-    async def _relay(self, request: web.Request) -> web.StreamResponse:
+    async def _proxy(self, request: web.Request) -> web.StreamResponse:
         # aiohttp refuses a message of exactly `max_msg_size` bytes.
         client = web.WebSocketResponse(timeout=CLOSE_SECONDS_MAX, max_msg_size=MESSAGE_BYTES_MAX + 1, compress=False)
         await client.prepare(request)
@@ -86,12 +86,12 @@ class ServiceConsole:
                 self._to_client(request, client, here, there, Client(address, port, "plain", knows_scram=False))
             ),
         ]
-        self._relays.update(pumps)
+        self._proxies.update(pumps)
         with here, there:
             try:
                 await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                self._relays.difference_update(pumps)
+                self._proxies.difference_update(pumps)
                 if client in self._sessions:
                     self._sessions.pop(client)()
                 for pump in pumps:

@@ -6,7 +6,7 @@
 The cluster does the handshake itself, so it sees the client's address, and the router is not in the path of queries.
 A client that starts with TLS and does not offer the ALPN protocol `postgresql` speaks HTTPS, and is routed likewise.
 
-The router does the handshake only if the server name leads to no cluster. It then relays the session if the startup
+The router does the handshake only if the server name leads to no cluster. It then proxies the session if the startup
 packet has an `amzn-cluster-id` or a user name ROLE.ID, and otherwise delivers the error. With such a user name, a
 client on loopback needs no TLS, and its socket is handed over.
 """
@@ -26,7 +26,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from deploy.control.service.channel import Client
-from deploy.control.service.relay_slots import RelaySlots
+from deploy.control.service.proxy_slots import ProxySlots
 from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
@@ -51,13 +51,13 @@ It counts ciphertext, because TLS can consume any amount of input without produc
 COUNT_MAX = 2048
 """Limit on the connections that the router is talking to, and also on those that wait for their cluster.
 
-Half as many may be relayed, because each of those takes two file descriptors.
+Half as many may be proxied, because each of those takes two file descriptors.
 """
 ADDRESS_COUNT_MAX = 32
 SECONDS_MAX = 20.0
 """Time for a client to name its cluster, and to receive an error."""
 _ACCEPT_PAUSE_SECONDS = 0.1
-_RELAY_BYTES = 64 << 10
+_PROXY_BYTES = 64 << 10
 _NO_CLUSTER = ("08004", "08006")
 _SERVER_NAME, _ALPN = 0, 16
 _RECORD_HEADER = struct.Struct("!BHH")
@@ -135,7 +135,7 @@ class ClientConnection:
         await self.send(head % (status, len(body)) + body)
         await self.peek(INPUT_BYTES_MAX)  # closing with unread input would reset the connection, and lose the response
 
-    async def relay(self, cluster: socket.socket, log_in: Callable[[], None]) -> None:
+    async def proxy(self, cluster: socket.socket, log_in: Callable[[], None]) -> None:
         """Copy between the client's TLS session and a non-blocking socket until either side closes.
 
         `log_in` is called before the client learns that its login has succeeded, and may raise SqlError to refuse it.
@@ -154,7 +154,7 @@ class ClientConnection:
 
     async def _to_cluster(self, cluster: socket.socket) -> None:
         assert self.tls is not None
-        while not self.tls.closed_by_peer and (data := await self._loop.sock_recv(self.socket, _RELAY_BYTES)):
+        while not self.tls.closed_by_peer and (data := await self._loop.sock_recv(self.socket, _PROXY_BYTES)):
             with contextlib.suppress(ConnectionError):  # the cluster has closed, and its last error may still be unread
                 await self._loop.sock_sendall(cluster, self.tls.receive(data))
             await asyncio.sleep(0)  # neither call yields while its socket is ready
@@ -165,7 +165,7 @@ class ClientConnection:
             if len(unsent) >= 5 and len(unsent) >= (end := 1 + max(int.from_bytes(unsent[1:5]), 4)):
                 await self.send(unsent[:end])
                 unsent = unsent[end:]
-            elif len(unsent) < _RELAY_BYTES and (data := await self._loop.sock_recv(cluster, _RELAY_BYTES)):
+            elif len(unsent) < _PROXY_BYTES and (data := await self._loop.sock_recv(cluster, _PROXY_BYTES)):
                 unsent += data
             else:
                 return
@@ -173,7 +173,7 @@ class ClientConnection:
         log_in()
         await self.send(unsent)
 
-        while data := await self._loop.sock_recv(cluster, _RELAY_BYTES):
+        while data := await self._loop.sock_recv(cluster, _PROXY_BYTES):
             await self.send(data)
             await asyncio.sleep(0)
 
@@ -188,7 +188,7 @@ class Router:
     """Routes the clients of the listening sockets to their clusters.
 
     Attributes:
-        certificates: Those with which errors are delivered and sessions are relayed.
+        certificates: Those with which errors are delivered and sessions are proxied.
     """
 
     def __init__(self, settings: ServiceSettings, supervisor: Destinations, certificates: ServerCertificates) -> None:
@@ -199,7 +199,7 @@ class Router:
         self._pending = PendingConnections(self._count_max, ADDRESS_COUNT_MAX, SECONDS_MAX)
         self._waiting = PendingConnections(self._count_max, self._count_max, math.inf)
         hint = "Connect to the cluster's endpoint, or try again later."
-        self._relayed = RelaySlots("TLS sessions without a cluster's endpoint", self._count_max // 2, hint)
+        self._proxied = ProxySlots("TLS sessions without a cluster's endpoint", self._count_max // 2, hint)
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self, sockets: Sequence[socket.socket]) -> None:
@@ -272,7 +272,7 @@ class Router:
         await self._finish(connection, packet, refusal)
 
     async def _end_tls(self, connection: ClientConnection, client: Client, tls: ServerTls, refusal: SqlError) -> None:
-        """Do the handshake of a client that could not be handed over, and then relay or refuse it."""
+        """Do the handshake of a client that could not be handed over, and then proxy or refuse it."""
         await connection.start_tls(tls)
         if client.protocol == "https" and (await connection.peek(1)).isalpha():
             await connection.refuse_http(refusal)
@@ -281,23 +281,23 @@ class Router:
         try:
             if refusal.sqlstate in _NO_CLUSTER and (identifier := self._named_cluster(packet, CLUSTER_ID_OPTIONS)):
                 client = replace(client, protocol="plain", received=connection.since(packet), end_point=tls.end_point)
-                await self._relay(identifier, connection, client)
+                await self._proxy(identifier, connection, client)
                 return
         except SqlError as error:
             refusal = error
         await self._finish(connection, packet, refusal)
 
-    async def _relay(self, identifier: str, connection: ClientConnection, client: Client) -> None:
+    async def _proxy(self, identifier: str, connection: ClientConnection, client: Client) -> None:
         accounts, (here, there) = self._supervisor.accounts, socket.socketpair()
         self._pending.leave(connection)  # the cluster limits the login from here on
         try:
             async with asyncio.timeout(None) as eviction:
                 cluster, evict = identifier.partition(".")[0], partial(eviction.reschedule, 0)
-                with self._relayed.holding(accounts, cluster, client.address, evict) as log_in:
+                with self._proxied.holding(accounts, cluster, client.address, evict) as log_in:
                     await self._hand_over(identifier, there, client)
                     there.close()
                     here.setblocking(False)
-                    await connection.relay(here, log_in)
+                    await connection.proxy(here, log_in)
         except SqlError:
             self._pending.enter(connection, client.address)
             raise

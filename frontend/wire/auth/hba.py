@@ -61,7 +61,7 @@ class Caller(NamedTuple):
     Attributes:
         address: The numeric IP address, or None on a Unix socket.
         is_sender: Whether this is a replication connection that is not bound to a database.
-        is_private: Whether the client came through an HTTP port or a relay, either on loopback or with TLS.
+        is_private: Whether the client came through an HTTP port or a proxy, either on loopback or with TLS.
         endpoint: See `Client.endpoint`.
     """
 

@@ -170,7 +170,7 @@ async def log_in(stack: AsyncExitStack, url: str, token: str, address: str = "12
     return (found[1] or b"").decode()
 
 
-def test_the_service_relays_sessions_with_the_address_of_the_client(tmp_path: Path) -> None:
+def test_the_service_proxies_sessions_with_the_address_of_the_client(tmp_path: Path) -> None:
     deny = {"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnectAdmin", "Resource": "*"}
     policy = {
         "Version": "2012-10-17",

@@ -128,7 +128,7 @@ def is_live(client: JournalClient) -> bool:
 def test_verdicts_come_after_the_events_and_reads_share_a_barrier() -> None:
     async def work(cluster: PortCluster) -> None:
         replica = cluster.replicas[0]
-        assert replica.machine.relay is None
+        assert replica.machine.feed_output is None
         for txid in range(1, 200):
             replica.propose(put(txid, 0, b"%d" % txid, value=bytes(5000)), lambda verdict: None)
         await reached(replica, 199)
@@ -156,7 +156,7 @@ def test_verdicts_come_after_the_events_and_reads_share_a_barrier() -> None:
         assert await client.resolve(txid) is TransactionStatus.ABORTED
         assert (await client.submit(put(txid, 0, b"late"))).outcome is Outcome.GIVEN_UP
         await client.stop()
-        await until(lambda: replica.machine.relay is None)
+        await until(lambda: replica.machine.feed_output is None)
 
     with_ports(work)
 

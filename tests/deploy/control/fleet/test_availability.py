@@ -5,7 +5,7 @@ host while the faults strike in turn. Each fault lasts until all hosts that it s
 voter has lost its vote. The history is then checked, also against the journal of every full member.
 
 With `-s`, the test prints the longest time without a commit at each endpoint, which counts the clients of the region's
-spared hosts. If there is none, it counts those that the witness's host relays. It asserts nothing about these times.
+spared hosts. If there is none, it counts those that the witness's host proxies. It asserts nothing about these times.
 """
 
 from __future__ import annotations
@@ -180,7 +180,7 @@ class Workload:
         for region in HOSTS:
             gap = partial(self.gap_seconds, own[region] or [(region, WITNESS)])
             line += f" {region} {gap(began_us, healed_us):5.2f} s, on return {gap(healed_us, now_us()):5.2f} s"
-            line += " " * 10 if own[region] else " (relayed)"
+            line += " " * 10 if own[region] else " (proxied)"
         print(line)
 
     def verify(self) -> None:

@@ -155,12 +155,12 @@ def test_a_cluster_that_wakes_plans_its_recent_statements(fleet: Fleet) -> None:
     assert len(processes) == 3
 
 
-def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
+def test_injected_faults_reach_nodes_proxies_and_hosts(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "CREATE TABLE t (id int)")
     fleet.sleep()  # new processes read the delays before they connect
     fleet.faults.set_wan(dict.fromkeys(SMALL_WAN, 60_000))
-    with fleet.connect(0, first) as direct, fleet.connect(1, first) as relayed:
+    with fleet.connect(0, first) as direct, fleet.connect(1, first) as proxied:
 
         def seconds_of(connection: psycopg.Connection[Any], statement: bytes) -> float:
             began = time.monotonic()
@@ -168,7 +168,7 @@ def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
             return time.monotonic() - began
 
         assert min(seconds_of(direct, b"INSERT INTO t VALUES (1)") for _ in range(10)) >= 0.06
-        assert min(seconds_of(relayed, b"") for _ in range(10)) >= 0.06
+        assert min(seconds_of(proxied, b"") for _ in range(10)) >= 0.06
         fleet.faults.set_wan(SMALL_WAN)
     fleet.faults.partition([2])
     until(lambda: f"host {fleet.name(2)} is silent" in fleet.status().problems)
@@ -195,7 +195,7 @@ def test_a_region_that_is_cut_off_refuses_logins_by_endpoint(fleet: Fleet) -> No
     assert fleet.run(0, first, "TABLE t") == []
 
 
-def test_a_relayed_session_outlives_the_restart_of_its_regions_only_node(fleet: Fleet) -> None:
+def test_a_proxied_session_outlives_the_restart_of_its_regions_only_node(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "CREATE TABLE t (id int)")
     lock = fleet.data(0) / "clusters" / first["identifier"] / "data" / "lock"
@@ -290,7 +290,7 @@ def test_strict_peers_refuse_each_others_tokens_but_share_a_url(fleet: Fleet) ->
     cluster_command(fleet.data(0), "delete", "strict", "--force")
 
 
-def test_http_is_relayed(fleet: Fleet) -> None:
+def test_http_is_proxied(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "SELECT 1")
     witness, token = fleet.services[2].addresses, fleet.client().generate_db_connect_admin_auth_token(first["endpoint"])
@@ -379,7 +379,7 @@ def test_keys_and_policies_reach_every_host(fleet: Fleet) -> None:
         fleet.connect(0, first | {"endpoint": first["endpoint"].replace(first["identifier"], "system")})
 
 
-def test_a_relayed_client_moves_large_values_and_cancels(fleet: Fleet) -> None:
+def test_a_proxied_client_moves_large_values_and_cancels(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     with fleet.connect(2, first) as connection:
         assert connection.execute("SELECT %s::text", [text := "x" * 5_000_000]).fetchone() == (text,)

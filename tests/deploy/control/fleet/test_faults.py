@@ -231,7 +231,7 @@ def test_a_fleet_on_one_machine(tmp_path: Path) -> None:
             connection.execute("CREATE TABLE t AS SELECT 1")
             began = time.monotonic()
             connection.execute("SELECT 1")
-            assert time.monotonic() - began >= 0.05  # the first host relays it to the other region
+            assert time.monotonic() - began >= 0.05  # the first host proxies it to the other region
     (service.directory / "serve-options.json").unlink()  # like a directory of an earlier release
     shutil.rmtree(service.directory / "launcher")
     assert "belongs to a fleet" in boreal("serve", "--data", service.directory, status=1)

@@ -80,7 +80,7 @@ class Shop:
     @contextlib.contextmanager
     def load(self, user_count: int, pause_seconds: float = 0.0) -> Iterator[None]:
         """Run Locust, and check that nothing has failed or was retried, and that every commit is there."""
-        number = min(self.fleet.hosts_of(self.cluster["identifier"]))  # a relay could be the bottleneck
+        number = min(self.fleet.hosts_of(self.cluster["identifier"]))  # a proxy could be the bottleneck
         addresses, host = self.fleet.services[number].addresses, self.cluster["endpoint"]
         token = self.fleet.client().generate_db_connect_admin_auth_token(host)
         target = make_conninfo(

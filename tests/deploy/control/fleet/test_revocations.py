@@ -54,7 +54,7 @@ def test_sessions_are_traced_and_revoked_in_every_region(tmp_path: Path) -> None
             revoked_at = time.monotonic()
             for each in revoked:
                 wait_for_revocation(each)
-            print(f"6 direct and relayed sessions ended within {time.monotonic() - revoked_at:.1f} s")
+            print(f"6 direct and proxied sessions ended within {time.monotonic() - revoked_at:.1f} s")
             fleet.client(OHIO).put_cluster_policy(identifier=ohio["identifier"], policy=DENY)
             wait_for_revocation(denied)
             kept.execute("BEGIN; ROLLBACK")

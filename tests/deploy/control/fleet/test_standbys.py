@@ -65,7 +65,7 @@ def test_a_cluster_gains_uses_and_loses_a_standby(tmp_path: Path) -> None:
         until(lambda: not any("backup" in str(each.warnings) for each in fleet.status().hosts))
 
 
-def test_a_relayed_client_logs_in_at_its_own_endpoint(tmp_path: Path) -> None:
+def test_a_proxied_client_logs_in_at_its_own_endpoint(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, OHIO, WEST, profile="postgres") as fleet:
         first, second = fleet.pair()
         fleet.run(0, first, "ALTER ROLE admin PASSWORD 'secret'")

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from deploy.control.fleet import takeover
 from deploy.control.fleet.links import Links, Presence
 from deploy.control.fleet.loads import Loads
-from deploy.control.fleet.relay import Relay
+from deploy.control.fleet.proxy import Proxy
 from deploy.control.fleet.state import Node, Placement, Slot
 from deploy.control.service.channel import NodeLoad
 from deploy.control.service.clusters import Cluster
@@ -60,9 +60,9 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
         asyncio.run(loop._check())
         assert tasks.spawn.called == (takeover_seconds is not None and seconds >= takeover_seconds)
 
-    async def new_relay() -> Relay:
-        return Relay(ServiceSettings(), Mock(state=state), links, tasks, Mock(), Mock(), loads, Mock())
+    async def new_proxy() -> Proxy:
+        return Proxy(ServiceSettings(), Mock(state=state), links, tasks, Mock(), Mock(), loads, Mock())
 
-    relay = asyncio.run(new_relay())
-    assert relay._is_replaced(NODES[0]) == (situation == "not ready")
-    assert [node.host for node in relay._nodes("e")] == route.split()
+    proxy = asyncio.run(new_proxy())
+    assert proxy._is_replaced(NODES[0]) == (situation == "not ready")
+    assert [node.host for node in proxy._nodes("e")] == route.split()

@@ -30,8 +30,8 @@ from deploy.control.service import accounts as accounts_module
 from deploy.control.service.backup_shares import BackupShares
 from deploy.control.service.clusters import Cluster
 from deploy.control.service.model import ApiError
+from deploy.control.service.proxy_slots import ProxySlots
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint
-from deploy.control.service.relay_slots import RelaySlots
 from deploy.control.service.router import COUNT_MAX
 from deploy.control.service.settings import ServiceSettings
 from deploy.server import logs
@@ -56,7 +56,7 @@ MALFORMED_HEADERS = (
 
 def test_only_logins_count_against_an_account(tmp_path: Path) -> None:
     async def run() -> None:
-        accounts, slots, evicted = accounts_of(tmp_path, "ab"), RelaySlots("relays", 8, ""), list[str]()
+        accounts, slots, evicted = accounts_of(tmp_path, "ab"), ProxySlots("proxies", 8, ""), list[str]()
         with contextlib.ExitStack() as stack:
 
             def enter(address: str) -> Any:
@@ -68,7 +68,7 @@ def test_only_logins_count_against_an_account(tmp_path: Path) -> None:
             assert evicted == ["10.0.0.2"] * 14
             for log_in in (*owners, enter("10.0.0.1"), enter("10.0.0.1")):
                 log_in()
-            with pytest.raises(SqlError, match="the account has too many relays"):
+            with pytest.raises(SqlError, match="the account has too many proxies"):
                 enter("10.0.0.1")
         with slots.holding(accounts, "a", "10.0.0.1", Mock()) as log_in:
             log_in()
@@ -223,7 +223,7 @@ def test_unauthenticated_clients_do_not_lock_an_account_out(service: Service) ->
 
 
 @pytest.mark.release
-def test_unauthenticated_clients_leave_a_fleet_its_relays(tmp_path: Path) -> None:
+def test_unauthenticated_clients_leave_a_fleet_its_proxies(tmp_path: Path) -> None:
     with Fleet(tmp_path, *[EAST] * 4, profile="postgres") as fleet, contextlib.ExitStack() as stack:
         key = fleet.services[0].new_key(account="1" * 12)
         until(lambda: all(key in each.keys.all() for each in fleet.services.values()))
@@ -240,7 +240,7 @@ def test_unauthenticated_clients_leave_a_fleet_its_relays(tmp_path: Path) -> Non
         stack.enter_context(connect(outsider, key, cluster))
 
         # Sessions do count.
-        until(lambda: "relayed connections" in failure(lambda: stack.enter_context(connect(outsider, key, cluster))))
+        until(lambda: "proxied connections" in failure(lambda: stack.enter_context(connect(outsider, key, cluster))))
 
 
 @pytest.mark.slow

@@ -1,6 +1,6 @@
-"""Clients that do not read cannot hold a host's memory and its places for relayed connections.
+"""Clients that do not read cannot hold a host's memory and its places for proxied connections.
 
-Method: run the relay's copying between socket pairs, of which the test plays the other ends.
+Method: run the proxy's copying between socket pairs, of which the test plays the other ends.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from deploy.control.fleet import relay
+from deploy.control.fleet import proxy
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import Client
@@ -27,14 +27,14 @@ from journal.frames import write_frame
 
 @pytest.mark.timeout(120)
 def test_stalled_connections_displace_those_of_their_own_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "descriptor_limit", lambda: 64)  # 8 connections, of which 4 may be stalled
+    monkeypatch.setattr(proxy, "descriptor_limit", lambda: 64)  # 8 connections, of which 4 may be stalled
 
     async def attack(stack: contextlib.ExitStack) -> None:
         async def hand_over(_: str, end: socket.socket, __: Client) -> None:
             stack.enter_context(end.dup())
 
         others: list[Any] = [Mock(), Mock(), Mock(), Mock(), Mock(hand_over=AsyncMock(side_effect=hand_over))]
-        host, tasks = relay.Relay(ServiceSettings(), *others, Mock(), Mock()), []
+        host, tasks = proxy.Proxy(ServiceSettings(), *others, Mock(), Mock()), []
         host.caught_up.set()
         for address in ["10.0.0.1"] + 5 * ["10.0.0.2"]:
             near, far = [await asyncio.open_connection(sock=each) for each in socket.socketpair()]
@@ -55,11 +55,11 @@ def test_stalled_connections_displace_those_of_their_own_address(monkeypatch: py
     asyncio.run(run())
 
 
-def test_a_restarted_host_takes_no_relayed_client_before_it_knows_of_revocations() -> None:
+def test_a_restarted_host_takes_no_proxied_client_before_it_knows_of_revocations() -> None:
     async def run() -> None:
         hand_over = AsyncMock()
         others: list[Any] = [Mock(), Mock(), Mock(), Mock(), Mock(hand_over=hand_over), Mock(), Mock()]
-        host = relay.Relay(ServiceSettings(), *others)
+        host = proxy.Proxy(ServiceSettings(), *others)
         near, far = [await asyncio.open_connection(sock=each) for each in socket.socketpair()]
         with contextlib.closing(far[1]):
             write_frame(far[1], msgspec.msgpack.encode(("host", "cluster", Client("10.0.0.1", 1, "tls"))))
@@ -77,7 +77,7 @@ def test_a_restarted_host_takes_no_relayed_client_before_it_knows_of_revocations
 def test_clients_of_a_copy_share_one_read_of_the_state_and_wait_for_a_limited_time(
     outcome: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(relay, "CONNECT_SECONDS_MAX", 0.05 if outcome == "silent" else 600)
+    monkeypatch.setattr(proxy, "CONNECT_SECONDS_MAX", 0.05 if outcome == "silent" else 600)
     clusters = {"c": Cluster(identifier="c", account="1", status="CREATING")}
 
     async def refresh() -> None:
@@ -87,13 +87,13 @@ def test_clients_of_a_copy_share_one_read_of_the_state_and_wait_for_a_limited_ti
         if outcome == "ended":
             clusters["c"] = msgspec.structs.replace(clusters["c"], status="FAILED")
 
-    async def connect(host: relay.Relay) -> None:
+    async def connect(host: proxy.Proxy) -> None:
         with pytest.raises(SqlError, match=f"status is {'FAILED' if outcome == 'ended' else 'CREATING'}"):
             await host.hand_over("c", Mock(), Mock())
 
     async def run() -> None:
         tasks = Tasks()
-        host = relay.Relay(ServiceSettings(), control, Mock(), tasks, Mock(), Mock(), Mock(), Mock())
+        host = proxy.Proxy(ServiceSettings(), control, Mock(), tasks, Mock(), Mock(), Mock(), Mock())
         await asyncio.sleep(0)
         await asyncio.gather(*[connect(host) for _ in range(50)])
         await tasks.close()

@@ -21,14 +21,14 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from deploy.control.fleet.control import Control
-from deploy.control.fleet.host_keys import RELAY
+from deploy.control.fleet.host_keys import PROXY
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.state import Node
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import BUSY_SHARES, Client
 from deploy.control.service.clusters import Cluster, ClusterStore, cluster_of, peer_endpoint
-from deploy.control.service.relay_slots import RelaySlots
+from deploy.control.service.proxy_slots import ProxySlots
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor, not_active
 from deploy.server.node.file_limits import descriptor_limit
@@ -51,11 +51,11 @@ _Login = tuple[str, str, int]
 _LOGGED_IN = Kind[_Login, bool]("logged in")
 
 
-class Relay:
+class Proxy:
     """Implements `deploy.control.service.supervisor.Destinations` for all clusters of the fleet.
 
     Attributes:
-        caught_up: Set once the host knows the revocations that it missed while stopped. Relayed clients wait for it.
+        caught_up: Set once the host knows the revocations that it missed while stopped. Proxied clients wait for it.
     """
 
     def __init__(
@@ -86,10 +86,10 @@ class Relay:
         self._count_max = descriptor_limit() // 8
         stalled_max = min(STALLED_MAX, self._count_max // 2)
         self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
-        self._hosts: dict[asyncio.StreamWriter, str] = {}  # the other host of each relayed connection
+        self._hosts: dict[asyncio.StreamWriter, str] = {}  # the other host of each proxied connection
         hint = "Try again later, or raise the service's limit on open files."
-        self._slots = RelaySlots("relayed connections", self._count_max, hint)
-        self._logins: dict[_Login, Callable[[], None]] = {}  # what to do when a relayed client logs in
+        self._slots = ProxySlots("proxied connections", self._count_max, hint)
+        self._logins: dict[_Login, Callable[[], None]] = {}  # what to do when a proxied client logs in
         supervisor.on_login = self._note_login
         links.serve(_LOGGED_IN, self._serve_login)
         self._targets: dict[Callable[[], None], Node] = {}  # by the function that ends a connection to them
@@ -131,7 +131,7 @@ class Relay:
             try:
                 if node.host == self._links.name:
                     await self._supervisor.hand_over(node.identifier, client, sent)
-                elif not await self._relay(node, client, sent):
+                elif not await self._proxy(node, client, sent):
                     continue
                 return
             except SqlError as error:
@@ -159,7 +159,7 @@ class Relay:
         self._links.broadcast(_CANCEL, (process_id, secret))
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve a connection on which another host relays a client."""
+        """Serve a connection on which another host proxies a client."""
         here, there = socket.socketpair()
         with contextlib.closing(writer), here, there, contextlib.suppress(asyncio.IncompleteReadError):
             frame = await asyncio.wait_for(read_frame(reader), self._settings.wake_seconds_max)
@@ -220,7 +220,7 @@ class Relay:
         return sorted(nodes, key=rank)
 
     def _is_preferred(self, node: Node, nodes: list[Node]) -> bool:
-        """Check whether a node is on this host, which saves the relaying, and there is no load to spread."""
+        """Check whether a node is on this host, which saves the proxying, and there is no load to spread."""
         load = self._loads.of(node)
         is_busy = load.busy > BUSY_SHARES[1] and load.active_count > 1
         is_spread = is_busy or any(
@@ -228,8 +228,8 @@ class Relay:
         )
         return node.host == self._links.name and not is_spread
 
-    async def _relay(self, node: Node, client: socket.socket, message: Client) -> bool:
-        """Start relaying a client. Return False if the host does not answer, and raise SqlError if it refuses."""
+    async def _proxy(self, node: Node, client: socket.socket, message: Client) -> bool:
+        """Start proxying a client. Return False if the host does not answer, and raise SqlError if it refuses."""
         host = self._state.hosts[node.host]
         with contextlib.ExitStack() as closing:
             try:
@@ -239,7 +239,7 @@ class Relay:
                             return False
                         with self._watched(node, lambda: None if limit.expired() else limit.reschedule(0)):
                             reader, writer = await self._links.network.connect(
-                                f"{RELAY}@{host.address}", host.port, self._tls
+                                f"{PROXY}@{host.address}", host.port, self._tls
                             )
                     closing.callback(writer.close)
                     closing.enter_context(self._watched(node, writer.transport.abort))

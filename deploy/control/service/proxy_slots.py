@@ -1,6 +1,6 @@
 """The slots for the connections whose bytes a host copies, and who pays for each.
 
-    relayed ──▶ the client's address pays ──login──▶ the cluster's account pays
+    proxied ──▶ the client's address pays ──login──▶ the cluster's account pays
 
 Anyone can name a cluster, so a connection counts against an account only after its login. Until then it is evicted
 when a newer connection needs its slot (`journal.pending_connections`).
@@ -17,8 +17,8 @@ from frontend.errors import SqlError
 from journal.pending_connections import PendingConnections
 
 
-class RelaySlots:
-    """One kind of relayed connection on this host. The cluster limits the time of a login.
+class ProxySlots:
+    """One kind of proxied connection on this host. The cluster limits the time of a login.
 
     Args:
         kind: The name of these connections in errors, in the plural.
