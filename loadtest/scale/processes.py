@@ -92,7 +92,7 @@ def _gateways(node: Node) -> list[int]:
 
 
 def measure(node: Node, script: Sequence[str], quota: float, clients: int, seconds: int) -> tuple[float, float, float]:
-    """Return (transactions per second, µs of CPU time for each in the main process, the same in all secondary processes)."""
+    """Return (transactions per second, µs of CPU time for each in the main process, the same in all others)."""
     gateways = _gateways(node)
     options = ["-n", *script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", node.url]

@@ -28,7 +28,7 @@ from storage.view import WRITE_BUFFER_BYTES, StorageView
 from storage.view_files import ViewFiles, new_block_cache
 from tests.storage.mvcc import test_value_store as values
 from tests.storage.mvcc.test_value_store import event
-from tests.storage.test_size_and_age import INDEX, ROWS, archive, collect, commit, key, large_rows
+from tests.storage.test_size_and_age import INDEX, ROWS, collect, commit, key, large_rows, move_to_history
 
 
 @pytest.fixture
@@ -39,19 +39,19 @@ def view(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[StorageVie
         yield opened
 
 
-@pytest.mark.parametrize(("obstacle", "work"), [*product(["deleted keys", "versions"], ["archive", "collect"])])
+@pytest.mark.parametrize(("obstacle", "work"), [*product(["deleted keys", "versions"], ["history", "collect"])])
 def test_an_open_scan_keeps_its_rows(view: StorageView, obstacle: str, work: str) -> None:
     kept, gap = [*map(key, (0, 1, 2, 1000, 1001))], [key(3 + number) for number in range(2 * SKIPPED_MAX)]
     commit(view, kept, b"row")
     if obstacle == "deleted keys":
         commit(view, gap, b"row")
         commit(view, gap, b"")
-        archive(view)
+        move_to_history(view)
     for _ in gap if obstacle == "versions" else ():
         commit(view, [key(2)], b"row")
     scans = [view.store.dedicated_scan(ROWS, INDEX, view.snapshot, reverse=each) for each in (False, True)]
     commit(view, kept, b"")
-    (archive if work == "archive" else collect)(view)
+    (move_to_history if work == "history" else collect)(view)
     assert [[each for each, _ in all_pairs(scan)] for scan in scans] == [kept, kept[::-1]]
 
 
@@ -64,16 +64,16 @@ def into_small_files(view: StorageView) -> int:
     return view.files.rocksdb_property("rocksdb.live-sst-files-size")
 
 
-@pytest.mark.parametrize("area", ["rows", "large values", "archive", "layer"])
+@pytest.mark.parametrize("area", ["rows", "large values", "history", "layer"])
 def test_dividing_keys_give_even_parts(view: StorageView, area: str) -> None:
     rows = large_rows(ROWS, 40, 1 if area == "large values" else 5)
     view.stage(1, rows)
     view.publish(event(1, [], 1))
     while area != "layer" and view.move():
         pass
-    if area == "archive":
+    if area == "history":
         commit(view, [each for each, _, _ in rows], b"")
-        archive(view)
+        move_to_history(view)
     into_small_files(view)
     edges = dividing_keys(view, Bounds(FIRST_KEY, END_KEY), 200_000)
     assert {*edges} <= {each for each, _, _ in rows}
@@ -99,7 +99,7 @@ def test_superseded_values_are_history(view: StorageView, size_bytes: int, repea
     for position in (1, 2, 3):
         rows = [(key(n), encode_row([new(size_bytes // repeats) * repeats]), int(WriteKind.UPDATE)) for n in range(30)]
         view.apply([event(position, rows)])
-    archive(view)
+    move_to_history(view)
     file_bytes = into_small_files(view)
     assert 0.4 < history_bytes(view) / file_bytes < 0.8
 

@@ -86,11 +86,11 @@ def test_reads_do_not_step_over_deleted_keys_outside_their_range(
     kept, deleted = rows[RUN:-RUN], rows[:RUN] + rows[-RUN:]
     commit(view, rows, b"row")
     commit(view, deleted, b"")
-    archive(view)
-    collect(view)  # now the archive has a run of deleted keys too
+    move_to_history(view)
+    collect(view)  # now the history store has a run of deleted keys too
     commit(view, [key(1, OTHER)], b"row")
     commit(view, [key(1, OTHER)], b"")
-    archive(view)
+    move_to_history(view)
     if is_flushed:
         view.flush()
     store, now, before = view.store, view.snapshot, key(1, keys.prefix(999, 0))
@@ -125,7 +125,7 @@ def test_garbage_collection_takes_linear_work(view: StorageView) -> None:
     commit(view, map(key, range(count)), b"row")
     for number in reversed(range(count)):
         commit(view, [key(number)], b"")
-    archive(view)
+    move_to_history(view)
     steps = (view.collect(view.snapshot + 1, 5) for _ in range(count))
     assert work_of(view, SKIPPED, lambda: sum(steps), count) < 5 * count
 
@@ -194,7 +194,7 @@ def test_space_returns_without_further_writes(view: StorageView, way: str, colum
     assert idle_stream.get(key(0, OTHER), view.snapshot + 1)
     if way == "delete":
         commit(view, [each for each, _, _ in rows], b"")
-        archive(view)
+        move_to_history(view)
         assert 1_100_000 < sum(settled_files(view).values()) < 1_200_000
     elif "abort" in way:
         view.unstage(9)

@@ -201,8 +201,8 @@ ROWS = {
         Panel(
             "CPU",
             "percentunit",
-            "CPU usage of the node and its secondary processes, relative to one core. Background threads, such as RocksDB "
-            "compaction, can take it above 100%. Forked workers are not included.",
+            "CPU usage of the node and its secondary processes, relative to one core. Background threads, such as "
+            "RocksDB compaction, can take it above 100%. Forked workers are not included.",
             {_INSTANCE: _rate("process_cpu_seconds_total")},
         ),
         Panel(

@@ -47,7 +47,7 @@ class Counters(NamedTuple):
 
 
 def read_counters(position: int, services: Services | None, secondaries: Sequence[Samples] = ()) -> Counters:
-    """Return the counters of a node and its secondary processes at a journal position. `services` is None without SQL."""
+    """Return the counters of all of a node's processes at a journal position. `services` is None without SQL."""
     if services is None:
         return Counters(time.monotonic(), (position, 0, 0, 0), [])
     from frontend.wire.codec.messages import errors_sent  # only SQL nodes load the protocol

@@ -49,7 +49,7 @@ class Setup(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What a secondary process sends every `REPORT_SECONDS`, once started. It gets new clients only if it `is_ready`."""
+    """What a secondary process sends every `REPORT_SECONDS`, once started. It gets clients only if it `is_ready`."""
 
     is_ready: bool
     counters: Samples

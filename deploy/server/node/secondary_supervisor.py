@@ -133,7 +133,7 @@ class SecondaryProcesses:
         return Path(f"/proc/{os.getpid()}/fd/{descriptor}")
 
     async def _after_commits(self, callback: Callable[[], None]) -> None:
-        """Wait for the last commits of a secondary process that has died. The next holders of its locks would conflict."""
+        """Wait for the last commits of a dead secondary process. The next holders of its locks would conflict."""
         assert isinstance(self._journal, Member)
         if not self._is_stopping:
             await self._journal.replica.commit_nothing()
@@ -156,7 +156,7 @@ class SecondaryProcesses:
                     raise SecondaryProcessFailed(f"secondary process {secondary.number} could not start")
 
     async def stop(self) -> None:
-        """Drain the secondary processes, and add their statistics to those of this process. Kill any that take too long."""
+        """Drain the secondary processes, and add their statistics to this one's. Kill any that take too long."""
         self._is_stopping = True
         for secondary, task in zip(self._secondaries, self._tasks, strict=True):
             if secondary.process is None:

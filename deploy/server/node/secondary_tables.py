@@ -1,4 +1,4 @@
-"""The main process as the only storage node of its secondary processes. It answers what they cannot read from its files."""
+"""The main process as the only storage node of its secondary processes. It answers what its files cannot."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from storage.view import StorageView
 
 
 def one_range(main: Peer, region: str) -> RangeMap:
-    """Return a secondary process's range map. It is not in the journal, so nothing remains of it when the node stops."""
+    """Return a secondary process's range map. It is not in the journal, so it is gone when the node stops."""
     record = StorageNodeRecord(main.name, region, main.host, main.port)
     return RangeMap([KeyRange(FIRST_KEY, END_KEY, (RangeReplica(main.name, "serving"),))], [record])
 

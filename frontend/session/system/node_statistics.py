@@ -96,7 +96,7 @@ def _database_here(services: Services, database: int) -> DatabaseActivity:
 
 
 def table_activity(client: Client, table: Table) -> TableActivity:
-    """Return a permanent table's counters in a secondary process, from the main process, which has counted for longer."""
+    """Return a permanent table's counters in a secondary process, from the main process, which has counted longer."""
     main = client.services.region.main
     found = ask_region(client, _TABLE, (table.oid, table.storage), among={main}).get(main)
     return found[0] if found else client.services.statistics.activity(table)
