@@ -1,6 +1,6 @@
 """The journal's data types (proposals, batches, fragments, events, verdicts) and their binary encodings.
 
-    gateway ── Proposal ──▶ leader ── Block of proposals ──▶ Raft ──▶ adjudicator ── Verdict ──▶ gateway
+    SQL node ── Proposal ──▶ leader ── Block of proposals ──▶ Raft ──▶ adjudicator ── Verdict ──▶ SQL node
                                                                           └── Event ──▶ event log ──▶ views, streams
 
 All types are encoded as msgpack with msgspec. Structs are arrays, so field names are not stored. A writer may append
@@ -41,7 +41,7 @@ Lock = tuple[bytes, int]
 """(key without timestamp, LockStrength)"""
 
 Provenance = tuple[int, str, str]
-"""(node id of the gateway, user name, application name)"""
+"""(node id of the SQL node, user name, application name)"""
 
 NO_PROVENANCE: Provenance = (0, "", "")
 
@@ -105,7 +105,7 @@ class LockStrength(enum.IntEnum):
 
 
 class Proposal(msgspec.Struct, array_like=True, gc=False):
-    """The post-images and conflict checks that a gateway submits at COMMIT. It never contains SQL statements.
+    """The post-images and conflict checks that a SQL node submits at COMMIT. It never contains SQL statements.
 
     Attributes:
         txid: The 63-bit transaction id, which is never reused (`journal.proposals.transaction_ids`).
@@ -121,7 +121,7 @@ class Proposal(msgspec.Struct, array_like=True, gc=False):
             transactions lists 0 in `catalog_changes`.
         catalog_changes: Ids of the objects that this proposal's DDL changes. A transaction id may also be listed, which
             prevents that transaction from committing (`journal.proposals.transaction_status`), or a `floor_id`.
-        provenance: The gateway node, user and application that ran the transaction.
+        provenance: The SQL node, user and application that ran the transaction.
         fragments: Number of `Fragment`s that precede this proposal and carry further writes and locks.
     """
 
@@ -143,7 +143,7 @@ class Fragment(msgspec.Struct, array_like=True, gc=False):
     Attributes:
         txid: The transaction id.
         snapshot: The transaction's snapshot.
-        sent_at: The gateway's clock in µs since the Unix epoch. When a transaction's last fragment is older than the
+        sent_at: The SQL node's clock in µs since the Unix epoch. When a transaction's last fragment is older than the
             conflict window, in log time, all its fragments are dropped.
         number: Sequence number 0, 1, 2 … without gaps.
         writes_count: Number of writes in `packed`.
@@ -175,7 +175,7 @@ class Block(msgspec.Struct, array_like=True, gc=False):
         leader: Node id of the leader that built the batch.
         timestamp: The leader's hybrid clock in µs since the Unix epoch. The batch's commit timestamps start here.
         proposals: The proposals in adjudication order.
-        abandoned: Ids of transactions that their gateway abandoned, whose fragments must be dropped.
+        abandoned: Ids of transactions that their SQL node abandoned, whose fragments must be dropped.
     """
 
     leader: int
@@ -201,7 +201,7 @@ class Event(msgspec.Struct, array_like=True, gc=False):
         commit_ts: Commit timestamp in µs since the Unix epoch, strictly increasing with position. It is the MVCC
             version of every row written.
         txid: The transaction id.
-        provenance: The gateway node, user and application that ran the transaction.
+        provenance: The SQL node, user and application that ran the transaction.
         catalog_changes: Ids of the objects that the event's DDL changes. Set on the first part.
         locks: Rows that were locked but not written. Needed only to rebuild the adjudicator's state after a restart.
         part: Part number 0, 1, 2 … within a large transaction, otherwise 0.

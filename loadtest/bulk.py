@@ -41,7 +41,7 @@ COLUMNS = (
 VALUES_PER_STATEMENT = 1000
 CUSTOMERS = 1000
 HISTORY_WAIT_SECONDS = 1.5
-"""A node is idle for up to this long before it archives the versions that a step has superseded."""
+"""A node is idle for up to this long before it moves a step's superseded versions to the history store."""
 
 Step = Callable[[Target, int, Path], None]
 

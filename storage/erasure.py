@@ -48,7 +48,7 @@ async def erase_view(
     """
     undecided, has_searched = _undecided(view), False
     while not view.is_closed:
-        if undecided & _undecided(view):  # it may have copied old rows, and lost its gateway
+        if undecided & _undecided(view):  # it may have copied old rows, and lost its SQL node
             yield "a large transaction to end"
         elif oldest_snapshot() + 1 < before_us:
             yield "a transaction or cursor that reads an older snapshot (see pg_stat_activity)"

@@ -1,4 +1,4 @@
-"""The background work that every storage view needs: archiving and deleting old versions, and freeing their space."""
+"""The background work of every storage view: moving old versions to the history store, and freeing their space."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ COLLECT_KEYS = 500
 COLLECT_PAUSE_SECONDS = 0.01
 HISTORY_INTERVAL_SECONDS = 0.5
 HISTORY_AFTER_US = 1_000_000
-"""Minimum age before a superseded version is archived. Change streams that keep up read recently superseded ones."""
+"""How long a superseded version stays out of the history store, because change streams that keep up read it."""
 
 POSTPONED_FILES_MAX = 8
 """Number of new files at which postponed compactions resume. Large transactions wait only at `LEVEL0_FILES_MAX`."""
@@ -33,7 +33,7 @@ async def maintain(
     oldest_snapshot: Callable[[], int],
     horizon: Callable[[], Awaitable[int]],
 ) -> None:
-    """Archive and collect a storage view's old versions in small batches, until canceled.
+    """Move a storage view's old versions to the history store and collect them, in small batches, until canceled.
 
     Args:
         oldest_snapshot: Returns the oldest snapshot that is being read.
@@ -63,14 +63,14 @@ async def maintain(
         try:
             # The journal moves only the rows of the large events that it has published since the start.
             has_more = view.layers.bound(opened_us + 1) <= opened_us and view.move() > 0
-            # A snapshot does not read what its own commit has superseded, so an idle node archives its last commit too.
+            # A snapshot does not read what its own commit has superseded, so an idle node handles its last commit too.
             if not (has_more or view.layers.is_moving_to_file):
                 has_more = view.move_to_history(min(wall_us() - HISTORY_AFTER_US, oldest() + 1))
             next(compactions)
         except NodeFatal as error:
             failed.set_exception(error)
             return
-        if has_more and not view.is_behind:  # large rows can be archived faster than RocksDB flushes them
+        if has_more and not view.is_behind:  # large rows can be moved faster than RocksDB flushes them
             lifetime.in_background(move_to_history)
         else:
             lifetime.later(HISTORY_INTERVAL_SECONDS, move_to_history)
@@ -97,7 +97,7 @@ async def maintain(
 
 
 def schedule_compactions(view: StorageView, is_bulk: Callable[[], bool]) -> Iterator[None]:
-    """Postpone compactions while a large transaction `is_bulk`: staged, moved or archived. Each `next` checks once.
+    """Postpone compactions while a large transaction is written or moved (`is_bulk`). Each `next` checks once.
 
     Each of those phases deletes what the one before it has written or superseded, so a compaction in between would
     rewrite keys that are about to go, together with all tables whose keys lie between them.

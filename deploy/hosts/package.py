@@ -1,4 +1,4 @@
-"""Release packages: one archive with Boreal and all its dependencies except Python, to unpack on any host.
+"""Release packages: one tarball with Boreal and all its dependencies except Python, to unpack on any host.
 
     boreal-0.1.0-1a2b3c4d.tar.gz
       package.json                            metadata
@@ -9,7 +9,7 @@
       bin/activate                            makes this the active release
 
 A package is built once, with pip, on the operator's machine. Nothing is resolved, downloaded or compiled on a host: the
-archive is unpacked into its own directory under /opt/boreal/releases, and the symlink /opt/boreal/current selects the
+tarball is unpacked into its own directory under /opt/boreal/releases, and the symlink /opt/boreal/current selects the
 active release. A rollback only changes that symlink.
 
 Boreal itself is copied from the running installation, whether that is a checkout or an installed wheel. A release has
@@ -92,7 +92,7 @@ class PackageError(BorealError):
 
 
 class Package(msgspec.Struct, frozen=True):
-    """Metadata of a package archive.
+    """Metadata of a package's tarball.
 
     Attributes:
         name: VERSION-DIGEST.
@@ -121,9 +121,9 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
     """
     requirements, sources = _requirements(further), _sources()
     name = f"{VERSION}-{_digest(sources, requirements)}"
-    archive = directory / f"boreal-{name}.tar.gz"
-    if archive.exists():
-        return archive
+    tarball = directory / f"boreal-{name}.tar.gz"
+    if tarball.exists():
+        return tarball
     directory.mkdir(parents=True, exist_ok=True)
     libraries = _libraries(directory, requirements)
     with tempfile.TemporaryDirectory(dir=directory) as temporary:
@@ -143,14 +143,14 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
         (tree / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
         about = Package(name, VERSION, _PYTHON, platform.machine(), _libc(libraries), PROTOCOL_VERSION)
         (tree / ABOUT).write_bytes(msgspec.json.encode(about))
-        partial = Path(temporary) / archive.name
+        partial = Path(temporary) / tarball.name
         with tarfile.open(partial, "w:gz", compresslevel=1) as tar:
             for part in (ABOUT, "pyvenv.cfg", "systemd", "bin"):  # `describe` expects the metadata first
                 tar.add(tree / part, f"{name}/{part}", filter=_of_root)
             for installed in (libraries, own):
                 tar.add(installed, f"{name}/{_PACKAGES}", filter=_of_root)
-        os.replace(partial, archive)
-    return archive
+        os.replace(partial, tarball)
+    return tarball
 
 
 def _libraries(directory: Path, requirements: list[str]) -> Path:
@@ -194,17 +194,17 @@ def _compile(directory: Path) -> None:
     _run(sys.executable, "compileall", "-q", "-j0", "--invalidation-mode", "unchecked-hash", *named, str(directory))
 
 
-def describe(archive: Path) -> Package:
-    """Read the metadata of a package archive. Raise PackageError if it is unreadable or not a package."""
+def describe(tarball: Path) -> Package:
+    """Read the metadata of a package's tarball. Raise PackageError if it is unreadable or not a package."""
     try:
-        with tarfile.open(archive) as tar:
+        with tarfile.open(tarball) as tar:
             first = tar.next()
             file = tar.extractfile(first) if first is not None and first.name.endswith(f"/{ABOUT}") else None
             if file is not None:
                 return msgspec.json.decode(file.read(), type=Package)
     except (OSError, tarfile.TarError, msgspec.MsgspecError) as error:
-        raise PackageError(f"package {archive}: {error}") from error
-    raise PackageError(f"{archive} is not a package built by `boreal fleet package`")
+        raise PackageError(f"package {tarball}: {error}") from error
+    raise PackageError(f"{tarball} is not a package built by `boreal fleet package`")
 
 
 def unpack_script(name: str) -> str:

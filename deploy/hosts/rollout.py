@@ -72,7 +72,7 @@ class Rollout(Remotes):
 
     Args:
         kept: The operator's state directory.
-        archive: Returns the package to install. It is called only if a host needs one.
+        tarball: Returns the package to install. It is called only if a host needs one.
         say: Prints a message for the operator.
 
     Attributes:
@@ -84,7 +84,7 @@ class Rollout(Remotes):
         inventory: Inventory,
         sockets: Path,
         kept: Path,
-        archive: Callable[[], Path],
+        tarball: Callable[[], Path],
         say: Callable[[str], None],
     ) -> None:
         super().__init__({name: host.ssh or host.address for name, host in inventory.hosts.items()}, sockets)
@@ -95,7 +95,7 @@ class Rollout(Remotes):
         self._texts = inventory.configurations()
         self._releases: dict[str, str] = {}
         self._kept = kept
-        self._archive = archive
+        self._tarball = tarball
         self._say = say
         self._key = ""
         self._joined: list[str] = []
@@ -113,7 +113,7 @@ class Rollout(Remotes):
         self.facts = {name: facts for name, (facts, _) in answers.items()}
         self._key = next(filter(None, (facts.files[KEY_FILE] for facts in self.facts.values())), "")
         needy = [name for name, facts in self.facts.items() if upgrade or not (facts.release and facts.files[KEY_FILE])]
-        packages = dict.fromkeys(needy, describe(self._archive())) if needy else {}
+        packages = dict.fromkeys(needy, describe(self._tarball())) if needy else {}
         for name, (facts, ahead_seconds) in answers.items():
             self._releases[name] = packages[name].name if name in packages else facts.release
             findings[name] = check_host(self._settings[name], facts, packages.get(name), ahead_seconds)
@@ -146,8 +146,8 @@ class Rollout(Remotes):
         """Carry out the plan, and write the clients' files. Raise RolloutError if the fleet's problems persist."""
         first = next(iter(self.remotes))
         if lacking := [name for name, facts in self.facts.items() if self._releases[name] not in facts.releases]:
-            archive = self._archive().read_bytes()
-            self.each(lambda remote: remote.run(unpack_script(self._releases[remote.name]), archive), lacking)
+            tarball = self._tarball().read_bytes()
+            self.each(lambda remote: remote.run(unpack_script(self._releases[remote.name]), tarball), lacking)
         self._joined = [name for name, facts in self.facts.items() if facts.files[KEY_FILE]] or [first]
         if not self._key:
             self._install(first, self._releases[first], self._texts[first])

@@ -31,6 +31,7 @@ from storage import optimizations
 
 Role = Literal["journal", "storage", "frontend"]
 NodeKind = Literal["full node", "follower", "witness", "member without tables", "storage node", "gateway"]
+"""What a node is, as `boreal status --json` reports it. A "follower" is a non-voting replica."""
 KINDS: dict[frozenset[str], NodeKind] = {
     frozenset({"journal", "storage", "frontend"}): "full node",
     frozenset({"storage", "frontend"}): "follower",
@@ -96,7 +97,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
             CREATE EXTENSION. Their scripts can run as a superuser. Give every node that has clients the same files.
         commit_failure_share: For testing retry code. The share, from 0 to 1, of writing transactions that fail at
             COMMIT with 40001. It is the default of the parameter `boreal.commit_failure_share`.
-        roles: Roles of the node. All three make a full node, and `storage` with `frontend` a non-voting follower.
+        roles: Roles of the node. All three make a full node, and `storage` with `frontend` a non-voting replica.
             `journal` alone makes a witness if `members` says so, and otherwise a member without tables. `storage` alone
             makes a storage node, and `frontend` alone a stateless gateway; these two are not members.
         processes: Number of processes that serve PostgreSQL clients, including the main one (see
@@ -759,7 +760,7 @@ def _check_together(config: Config) -> None:
     if frozenset(node.roles) not in KINDS:
         raise ConfigError(
             "roles: must be one of journal, storage and frontend; or all three; or storage and frontend (a non-voting "
-            "follower). For another combination, run one node for each role"
+            "replica). For another combination, run one node for each role"
         )
     if node.without_tables and node.kind != "member without tables":
         raise ConfigError(f"without_tables: {node.name} is a {node.kind} according to roles and members")

@@ -90,7 +90,7 @@ class WorkerPool:
         transaction_ids: The node's ID allocator, from which workers receive blocks of IDs.
 
     Attributes:
-        enabled: Whether work may be offloaded. False in workers and in standalone gateways (simulation, tools).
+        enabled: Whether work may be offloaded. False in workers and in standalone SQL services (simulation, tools).
         worker_side: The worker's own state in a worker process; None in the node.
         made, hung: The numbers of forked and hung workers, for metrics.
     """

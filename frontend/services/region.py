@@ -1,4 +1,4 @@
-"""The SQL nodes of this node's region: which of them are alive, and requests between their gateways.
+"""The SQL nodes of this node's region: which of them are alive, and requests between them.
 
     region.serve(SESSIONS, lambda link, database, reply: reply(rows_of(database)))    once, on every node
     region.ask_all(SESSIONS, database, done)        done({node name: rows}), from the nodes that answer
@@ -85,7 +85,7 @@ class Region:
     The owner awaits `join` before it accepts clients, calls `maintain` once a second, and `leave` when it has drained.
 
     Args:
-        name: The name of this node. The gateways of one host have different names, but one certificate.
+        name: The name of this node. The SQL nodes of one host have different names, but one certificate.
         roster: Returns the addresses of the nodes that may be serving SQL in this region, by name.
         monotonic: A monotonic clock, in seconds.
         wall_us: The wall clock, in microseconds since the Unix epoch.

@@ -303,7 +303,7 @@ class Usage:
 
     @property
     def is_costly_to_measure(self) -> bool:
-        """Check whether `measure_stored` would read the rows of a large transaction, which archiving is about to do."""
+        """Check whether `measure_stored` would read a large transaction's rows, as `move_to_history` soon will."""
         return self._view.files.is_postponing
 
     def measure_stored(self) -> Generator[None, None, dict[str, int]]:

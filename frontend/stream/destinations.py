@@ -49,5 +49,5 @@ class Destinations:
 
 def _is_public(address: IPv4Address | IPv6Address) -> bool:
     if isinstance(address, IPv6Address) and (address not in _GLOBAL_UNICAST or address.sixtofour):
-        return False  # a gateway may translate it to a private IPv4 address
+        return False  # NAT64 or 6to4 may translate it to a private IPv4 address
     return address.is_global

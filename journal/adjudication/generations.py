@@ -112,7 +112,7 @@ class _Generation:
 def _packed(numbers: list[int]) -> Sequence[int]:
     try:
         return array("q", numbers)
-    except OverflowError:  # No gateway makes such an id, but no proposal may raise an exception.
+    except OverflowError:  # No SQL node makes such an id, but no proposal may raise an exception.
         return tuple(numbers)
 
 

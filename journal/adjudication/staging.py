@@ -8,7 +8,7 @@ As long as a transaction may still be checked per key, its keys are also decoded
 them during the verdict would delay every later COMMIT. Above `TOUCHES_BYTES_MAX`, keys are decoded on demand instead.
 
 This state is a deterministic function of the log. Fragments are added in log order. They are removed when their
-proposal is decided, when their gateway abandons the transaction (`Block.abandoned`), or when no new fragment has
+proposal is decided, when their SQL node abandons the transaction (`Block.abandoned`), or when no new fragment has
 arrived for the length of the conflict window.
 """
 

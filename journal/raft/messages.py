@@ -1,4 +1,4 @@
-"""Non-Raft messages between replicas: forwarded proposals, reads, read leases, clock probes, gateway notes.
+"""Non-Raft messages between replicas: forwarded proposals, reads, read leases, clock probes, notes of SQL nodes.
 
 Raft's own messages are pysyncobj dictionaries and wait for the fsync (`journal.raft.transport`). These messages reflect
 no state that a crash could undo, so they are sent immediately and handled on arrival.
@@ -139,7 +139,7 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
 
 
 class Note(msgspec.Struct, array_like=True, tag=9):
-    """A best-effort message between gateways, such as a forwarded cancel request."""
+    """A best-effort message between SQL nodes, such as a forwarded cancel request."""
 
     data: bytes
 

@@ -39,7 +39,7 @@ class SqlNodeServices:
         endpoint.serve(JOB_LEASE, self._on_job_lease)
 
     def sql_members(self, region: str) -> dict[str, Peer]:
-        """Return the members and followers that serve SQL in a region, by name. Some may be down."""
+        """Return the members, voting or not, that serve SQL in a region, by name. Some may be down."""
         transport = self._replica.transport
         peers = [
             peer

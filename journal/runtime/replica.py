@@ -550,7 +550,7 @@ class Replica:
             logger.warning("replication to this member %s", "pauses: its disk is full" if must_pause else "resumes")
 
     def broadcast_note(self, note: bytes, *, to_witnesses: bool = False) -> None:
-        """Send a best-effort message to the gateways of all reachable members, or else to the witnesses (`on_note`)."""
+        """Send a best-effort message to all reachable members that serve SQL, or else to the witnesses (`on_note`)."""
         for peer in self.transport.peers:
             if peer.witness == to_witnesses:
                 self.transport.post(peer.name, Note(note))

@@ -1,9 +1,9 @@
 """Tombstone skipping: remembers the first live key of key ranges that start with many deleted rows.
 
 A queue table is read from its first row, and the rows before that have just been deleted. Until those versions are
-archived (`storage.mvcc.history_store`) and RocksDB has compacted its files, every read would step over them. A scan
-that passes many tombstones therefore records where it found the first row, and the next scan starts there. The hint is
-valid until a row is written into the skipped range.
+in the history store (`storage.mvcc.history_store`) and RocksDB has compacted its files, every read would step over
+them. A scan that passes many tombstones therefore records where it found the first row, and the next scan starts there.
+The hint is valid until a row is written into the skipped range.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ class FirstLiveKeys:
         """Record that a scan from `low` found only tombstones, `deleted` in number, before `first`.
 
         The call is ignored unless `snapshot` is the newest state. An existing hint is advanced regardless of `deleted`,
-        because tombstones that have been archived in the meantime are not counted. A scan that met no key passes b"" as
-        `first`, which leaves the hint unchanged: the next scan must never start before `low`.
+        because tombstones that have moved to the history store in the meantime are not counted. A scan that met no key
+        passes b"" as `first`, which leaves the hint unchanged: the next scan must never start before `low`.
         """
         starts = self.starts
         if first < low or snapshot < self.newest or (deleted < DELETED_MIN and low not in starts):

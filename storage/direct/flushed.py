@@ -45,11 +45,11 @@ class FlushedStore(VersionedStore):
             records = [database.get(key) for key in (META_KEY, HORIZON_KEY, history_store.RECORD_KEY, ERASED_KEY)]
         except Exception as error:  # rocksdict raises plain Exception for all errors
             raise CorruptData(f"view {path} cannot be opened: {error}") from error
-        frontier, horizon, archived, erased = [each or b"" for each in records]
+        frontier, horizon, history_record, erased = [each or b"" for each in records]
         self.commit_ts = msgspec.msgpack.decode(frontier, type=Frontier).commit_ts if frontier else 0
         super().__init__(database, self.commit_ts, cache_bytes // 2, cache_bytes // 2)
         self.collected_us = int.from_bytes(horizon) if horizon else self.commit_ts
-        self.history_us, self.erased_us = history_store.superseded_at(archived), int.from_bytes(erased)
+        self.history_us, self.erased_us = history_store.superseded_at(history_record), int.from_bytes(erased)
         self.uncommitted: set[bytes] = set()
         for stored, value in stored_under(database, DIRECT_LOADS_PREFIX):
             if commit_ts := int.from_bytes(value):

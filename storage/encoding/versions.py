@@ -191,8 +191,8 @@ def timestamp_of(stored_key: bytes) -> int:
 def newest_version(iterator: Any, database: Any, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
     """Return (commit timestamp, value) of the newest version stored under `key` at `snapshot`, or None.
 
-    A tombstone has the value b"". Does not find archived versions, or rows of a large transaction that are still in
-    their temporary key range (`storage.mvcc.staged_writes`).
+    A tombstone has the value b"". Does not find versions in the history store, or rows of a large transaction that are
+    still in their temporary key range (`storage.mvcc.staged_writes`).
     """
     iterator.seek(key + _U64.pack(_MAXIMUM - snapshot))
     found = iterator.key()

@@ -59,7 +59,7 @@ class DeletedRanges:
         self.note(prefix, keys.successor(prefix), size_bytes + _RANGE_DELETION_BYTES)
 
     def delete_relation(self, batch: Any, prefix: bytes, size_bytes: int) -> None:
-        """Like `delete_prefix`, for a table or index. Its bytes may be in rows or in large values, but not archived."""
+        """Like `delete_prefix`, for a table or index. Its bytes are in rows or large values, not the history store."""
         for area in AREAS:
             self.delete_prefix(batch, area + prefix, 0 if area == HISTORY_PREFIX else size_bytes)
 

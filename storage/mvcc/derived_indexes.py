@@ -5,7 +5,7 @@
 
 The transaction's first fragments contain only *steps*: writes of the kind DERIVE, whose key is the index's key prefix.
 Each step makes a storage view do a few milliseconds of the work. Backpressure, staging before the commit, recovery and
-replay in parts therefore apply as to any large transaction. The gateway sends steps until its own storage view has
+replay in parts therefore apply as to any large transaction. The SQL node sends steps until its own storage view has
 finished (`frontend.services.index_derivation`), and the others finish any remaining work at the commit.
 
 A storage view reads the rows as of whichever event it has last applied. That is right because the transaction commits

@@ -1,4 +1,4 @@
-"""Garbage collection: archiving and deleting the row versions and key ranges that snapshots no longer need.
+"""Garbage collection: moves old row versions to the history store, and deletes what snapshots no longer need.
 
 An event that supersedes versions adds records to the garbage queue: (reserved storage id 0, index 1, commit timestamp,
 part and number) → a batch of keys. `collect` processes the queue in order. For a key superseded at ts, once ts is older
@@ -92,7 +92,7 @@ class GarbageCollector:
         self._deleted = staged.deleted
         self._collected = QUEUE_PREFIX  # all earlier queue records are deleted, and would have to be stepped over
         self.dropped_count = 0
-        self._history_record: bytes = database.get(history_store.RECORD_KEY) or b""  # the last archived queue record
+        self._history_record: bytes = database.get(history_store.RECORD_KEY) or b""  # the last queue record handled
         stored = database.get(HORIZON_KEY)
         self.horizon: int = commit_ts if stored is None else _U64.unpack(stored)[0]
         if stored is None:
@@ -102,7 +102,7 @@ class GarbageCollector:
 
     @property
     def history_us(self) -> int:
-        """Return the commit timestamp (µs) up to which superseded versions may have been archived."""
+        """Return the commit timestamp (µs) up to which superseded versions may be in the history store."""
         return history_store.superseded_at(self._history_record)
 
     def measure_sizes(self, commit_ts: int) -> Generator[None, None, Sizes]:
@@ -113,7 +113,7 @@ class GarbageCollector:
         )
 
     def move_to_history(self, limit: int, keys_max: int) -> int:
-        """Move superseded row versions of at most about `keys_max` keys to the archive, a separate key range.
+        """Move superseded row versions of at most about `keys_max` keys to the history store, a separate key range.
 
         Only versions invisible to every snapshot at or after `limit` (commit timestamp, µs) are moved.
 
@@ -171,9 +171,9 @@ class GarbageCollector:
             removed_through = max(removed_through, superseded_at)
         for stored in versions:
             batch.delete(stored)
-        self._sizes.remove(versions)  # archived versions have a reserved prefix, which has no size
+        self._sizes.remove(versions)  # the history store has a reserved prefix, which has no size
         if done >= keys_max or size >= steps.BYTES_MAX:
-            horizon = min(horizon, removed_through)  # a table's archived versions are counted only if they go first
+            horizon = min(horizon, removed_through)  # a table's history is counted only if it goes first
         for stored, prefix in [*self._queued(DROPPED_PREFIX, horizon), *self._queued(DROPPED_INDEXES_PREFIX, horizon)]:
             done += 1
             self.dropped_count += 1

@@ -1,19 +1,20 @@
 """The history store: superseded row versions, stored separately from current data.
 
-    key + commit timestamp ──archive──▶ HISTORY_PREFIX + key + commit timestamp ──collect──▶ deleted
+    key + commit timestamp ───move────▶ HISTORY_PREFIX + key + commit timestamp ──collect──▶ deleted
        superseded, and no open snapshot needs it           older than the retention period
 
 An old version is kept for the retention period, a day or more, for AS OF queries and change streams. If it stayed next
 to the current row, every current read would step over it: a queue with one job left would be as slow to read as all the
-jobs it ever held. A version is therefore archived as soon as no open transaction needs it. Reads at older snapshots
-merge both key ranges (`storage.mvcc.scans.MergedScan`).
+jobs it ever held. A version therefore moves to the history store as soon as no open transaction needs it. Reads at
+older snapshots merge both key ranges (`storage.mvcc.scans.MergedScan`).
 
 The garbage queue records which keys were superseded when. It is processed twice: by this module, a few seconds behind
-the frontier, and by `storage.mvcc.garbage`, one retention period behind. The key of the last archived queue record is
-written in the same batch as the moved versions, so each version is always in exactly one place. If a step ends
-within a record (`storage.steps`), that batch also splits the record in two, so a record is never partly archived.
+the frontier, and by `storage.mvcc.garbage`, one retention period behind. The key of the last queue record that this
+module has handled is written in the same batch as the moved versions, so each version is always in exactly one place.
+If a step ends within a record (`storage.steps`), that batch also splits the record in two, so a record is never partly
+handled.
 
-Archiving costs two writes per version, and two more when the version is deleted. This work runs when the CPU is
+The move costs two writes per version, and two more when the version is deleted. This work runs when the CPU is
 otherwise idle.
 """
 
@@ -60,7 +61,7 @@ def superseded_at(record: bytes) -> int:
 
 
 def belongs_in_history(key: bytes) -> bool:
-    """Check whether superseded versions of `key` get moved to the archive, a separate key range.
+    """Check whether superseded versions of `key` get moved to the history store, a separate key range.
 
     This holds for user tables and indexes, but not for the catalog, sequences and other system data.
     """
@@ -70,10 +71,10 @@ def belongs_in_history(key: bytes) -> bool:
 def next_versions(
     database: Any, record: bytes, limit: int, keys_max: int, batch: WriteBatch
 ) -> tuple[bytes, dict[bytes, bytes]]:
-    """Find the next superseded versions to move to the archive.
+    """Find the next superseded versions to move to the history store.
 
     Args:
-        record: Key of the last garbage queue record that was archived, or b"" initially.
+        record: Key of the last garbage queue record whose versions were moved, or b"" initially.
         limit: Commit timestamp (µs). No transaction reads at an older snapshot.
         keys_max: Approximate maximum number of keys to process.
         batch: Receives the two halves of the last record, if only some of its keys fit in the step.
@@ -114,7 +115,7 @@ def next_versions(
 def _find_superseded(database: Any, superseding: list[bytes]) -> tuple[dict[bytes, bytes], int]:
     """Find the version that precedes each of these stored keys, and that one too if it is a tombstone.
 
-    Only one older version is read for each: earlier records archived the others, and a counter may have thousands. The
+    Only one older version is read for each: earlier records moved the others, and a counter may have thousands. The
     versions of a row that is updated often follow each other, and need one seek together. So do the rows of a large
     update: the iterator steps from key to key for as long as that takes `_STEPS_PER_KEY` on average.
 
@@ -154,6 +155,6 @@ def _find_superseded(database: Any, superseding: list[bytes]) -> tuple[dict[byte
 
 
 def versions(database: Any, low: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-    """Yield every archived version from the key `low` on as (original stored key, value), in key order."""
+    """Yield every version in the history store from the key `low` on as (original stored key, value), in key order."""
     for stored, value in stored_between(database, HISTORY_PREFIX + low, keys.successor(HISTORY_PREFIX)):
         yield stored[len(HISTORY_PREFIX) :], value

@@ -1,17 +1,17 @@
 """Logical sizes: the bytes in the keys and values of the live rows of each table and the live entries of each index.
 
-    apply: + each new version ──▶ version bytes ◀── archive or collect: - each superseded version that they remove
+    apply: + each new version ──▶ version bytes ◀── move_to_history or collect: - each version that they remove
                                        │ - superseded versions that are still in place (`measure`)
                                        ▼
                                   logical size
 
-An event does not say how long the rows were that it replaces, and reading them would delay every commit. The history
-store reads them anyway, about a second later. The storage view therefore maintains the bytes of all versions that
-have not been archived, in the same write batches as the versions themselves. `measure` subtracts the superseded ones,
-which the garbage queue lists. Its result depends only on the frontier, and its cost only on the archive's backlog.
-`estimate` reads nothing: it multiplies a number of rows by the mean size of those versions.
+An event does not say how long the rows were that it replaces, and reading them would delay every commit. The move
+to the history store reads them anyway, about a second later. The storage view therefore maintains the bytes of all
+versions that are not in the history store, in the same write batches as the versions themselves. `measure` subtracts
+the superseded ones, which the garbage queue lists. Its result depends only on the frontier, and its cost only on the
+history store's backlog. `estimate` reads nothing: it multiplies a number of rows by the mean size of those versions.
 
-Hot path: about 1 µs per single-row update, archiving included. Guarded by tests/storage/bench_storage.py.
+Hot path: about 1 µs per single-row update, the move included. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ _TOTAL_BYTES = 16
 
 
 class VersionBytes:
-    """The bytes in the committed versions of one storage view that have not been archived or deleted.
+    """The bytes in the committed versions of one storage view that are outside the history store.
 
     Args:
         database: The RocksDB handle.
@@ -107,7 +107,7 @@ class VersionBytes:
         changes.pop(JOURNAL_ONLY, None)
 
     def remove(self, versions: Mapping[bytes, bytes]) -> None:
-        """Subtract versions that are being archived or deleted, given as values by key with version suffix."""
+        """Subtract versions that move to the history store or are deleted, as values by key with version suffix."""
         changes = self._changes
         for stored, value in versions.items():
             if value:
@@ -163,7 +163,7 @@ class VersionBytes:
         return {prefix: total % _VERSION for prefix, total in self.by_prefix.items()}
 
     def estimate(self, prefix: bytes, rows: int) -> int:
-        """Return the size of a table's `rows` live rows. It is exact once its superseded versions are archived."""
+        """Return the size of a table's `rows` live rows. It is exact once the history store has its old versions."""
         versions, size = divmod(self.by_prefix.get(prefix, 0), _VERSION)
         return size * rows // max(versions, 1)
 

@@ -55,7 +55,7 @@ class StagedLayer:
 
     Attributes:
         moved_to: Rows below this key have been moved to their final keys. SENTINEL means that all have; their versions
-            may then be archived and garbage-collected while earlier scans still read the layer.
+            may then be moved to the history store and garbage-collected while earlier scans still read the layer.
     """
 
     __slots__ = ("__weakref__", "_database", "_iterator", "commit_ts", "moved_to", "prefix")
@@ -95,7 +95,7 @@ class Scan:
     """A forward scan that returns batches. It sees the database as of its start, regardless of later writes.
 
     Its first iterator is the fastest kind, but can neither seek nor cross deleted keys. The second must be as old,
-    because versions may be archived or collected during the scan.
+    because versions may be moved to the history store or collected during the scan.
 
     Args:
         first_live_keys: Hints for skipping leading tombstones, which the scan uses and updates.
@@ -428,7 +428,7 @@ class LayerScan:
                 if version is not None and version[0] > layer.commit_ts:
                     found[place] = key, version[1]
                 elif version is None and layer.moved_to == SENTINEL:
-                    found[place] = key, b""  # the row has since been deleted and its tombstone archived
+                    found[place] = key, b""  # deleted since, and the tombstone is in the history store
 
 
 class PinnedDatabase:
@@ -457,7 +457,7 @@ class PinnedDatabase:
 
 
 class HistoryScan:
-    """A scan of archived (superseded) row versions that strips the archive's key prefix, for `MergedScan`."""
+    """A scan of the history store's superseded row versions that strips its key prefix, for `MergedScan`."""
 
     __slots__ = ("_scan", "done")
 
@@ -466,7 +466,7 @@ class HistoryScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return up to `limit` more (key, value) pairs, with the archive's prefix removed from the keys.
+        """Return up to `limit` more (key, value) pairs, with the history store's prefix removed from the keys.
 
         A short or empty result does not mean that the scan has ended; check `done`.
         """

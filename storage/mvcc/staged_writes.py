@@ -89,7 +89,7 @@ ROWS_PER_STEP = 500
 """Maximum number of rows moved per step, which takes one to two milliseconds."""
 
 LARGE_LAYER_BYTES = 1 << 20
-"""Size from which compactions wait for a layer's move and archiving (`storage.maintenance.schedule_compactions`)."""
+"""Size from which compactions wait for a layer's move and history (`storage.maintenance.schedule_compactions`)."""
 
 _LOADS_MAX = 16
 """A run continues a load only if it is at least one part in this many of its batch, which bounds the open files."""

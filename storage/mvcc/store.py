@@ -94,8 +94,8 @@ class VersionedStore:
         direct_loads: Maps a table or index prefix to the commit timestamp of its rows that are stored with timestamp 0.
         count_rows: Callback that returns the row count of a storage id at a snapshot, or None if that requires a scan.
         estimate_bytes: `TableSizes.estimate_bytes`. It is set together with `count_rows`.
-        history_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
-            also read the history store.
+        history_us: Commit timestamp (µs) up to which superseded versions may be in the history store. Older snapshots
+            must also read the history store.
         collected_us: Commit timestamp (µs) before which this storage view may lack versions.
         remote_horizon: Commit timestamp (µs) before which all replicas of some range lack versions. 0 if it is local.
     """
@@ -447,10 +447,10 @@ class VersionedStore:
         database = self.database
         kind = ReverseScan if reverse else Scan
         if snapshot < self.history_us:
-            archived = kind(database, HISTORY_PREFIX + low, HISTORY_PREFIX + (high or SENTINEL), snapshot)
+            history = kind(database, HISTORY_PREFIX + low, HISTORY_PREFIX + (high or SENTINEL), snapshot)
             # If both have a visible version of a key, the one in the main range is newer.
             current = kind(database, low, high, snapshot)
-            return MergedScan(HistoryScan(archived), current, reverse=reverse)
+            return MergedScan(HistoryScan(history), current, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints
         scan: AnyScan = (
@@ -554,7 +554,7 @@ class SharedIteratorScan:
         """
         found: list[tuple[bytes, bytes]] = []
         if self._seen and self._snapshot < self._store.history_us:
-            self._seen = None  # versions were archived since the last call
+            self._seen = None  # versions moved to the history store since the last call
         if self._seen is not None:
             found = self._near(limit)
             limit -= len(found)

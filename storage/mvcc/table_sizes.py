@@ -59,7 +59,7 @@ class TableSizes:
         """Start measuring the bytes in the keys and values of the live rows and index entries, as of this call.
 
         The generator yields every few milliseconds, and events may be applied in between. It reads each version that
-        has been superseded but not yet archived (`storage.mvcc.logical_sizes`), but no table.
+        has been superseded but is not yet in the history store (`storage.mvcc.logical_sizes`), but no table.
         """
         self._written_database()
         return self._garbage.measure_sizes(self._view.snapshot)
@@ -70,12 +70,12 @@ class TableSizes:
         return {oid: database_bytes(catalog, sizes) for oid, catalog in catalogs.by_database.items()}
 
     def version_bytes(self) -> Sizes:
-        """Return the bytes in the versions that are not archived, by table or index, without any read."""
+        """Return the bytes in the versions outside the history store, by table or index, without any read."""
         self._written_database()
         return self._sizes.outside_history()
 
     def estimate_bytes(self, storage: int) -> int:
-        """Return the logical size of a table's rows without any read, from the mean size of its unarchived versions."""
+        """Return a table's logical size without a read, from the mean size of versions outside the history store."""
         rows = self.row_count(storage).rows
         return self._sizes.estimate(keys.prefix(storage, 0), rows)
 

@@ -122,7 +122,7 @@ class ValueWriter:
         return encode_abridged(whole_bytes(patch), row, suffixes)
 
     def _newest(self, key: bytes, snapshot: int) -> tuple[int, bytes]:
-        """Return (commit timestamp, stored form) of the newest version, which cannot have been archived yet."""
+        """Return (commit timestamp, stored form) of the newest version, which cannot be in the history store."""
         version = newest_version(self._iterator, self._database, key, snapshot) or (-1, b"")
         if (unwritten := self._unwritten.get(key)) and version[0] < unwritten[0] <= snapshot:
             version = unwritten

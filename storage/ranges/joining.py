@@ -6,7 +6,7 @@ delete. They have the same events, but may have got to different points in remov
 | state                      | in the result                                                                    |
 | -------------------------- | -------------------------------------------------------------------------------- |
 | staged rows                | none: each copy has deleted the uncommitted ones and moved the others (`trim`)   |
-| the history store        | both are first archived up to the later of their two points                      |
+| the history store        | both are first filled up to the later of their two points                        |
 | directly loaded rows       | the neighbor's get their commit timestamp, as in a replay                        |
 | the garbage queues         | the records of both                                                              |
 | row counts and sizes       | the sums                                                                         |

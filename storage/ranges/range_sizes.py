@@ -1,8 +1,8 @@
 """The size of a range's storage view, and the key that divides it into halves.
 
 The size is that of the keys and values outside the history store, which the view maintains exactly, plus that of the
-RocksDB files that consist only of archived versions. The size of all files would not do: right after a split, both
-halves still have all files of the whole.
+RocksDB files that consist only of the history store's versions. The size of all files would not do: right after a
+split, both halves still have all files of the whole.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ _KEY_IN_AREA = {
 def size_bytes(view: StorageView) -> int:
     """Return the approximate size of a view's rows and index entries, including old versions. Reads no keys."""
     # The files of large values have both current and superseded ones, so they only give another lower bound.
-    unarchived = max(sum(view.sizes.version_bytes().values()), sum(size for _, size in _files(view, VALUES_PREFIX)))
-    return unarchived + sum(size for _, size in _files(view, HISTORY_PREFIX))
+    current = max(sum(view.sizes.version_bytes().values()), sum(size for _, size in _files(view, VALUES_PREFIX)))
+    return current + sum(size for _, size in _files(view, HISTORY_PREFIX))
 
 
 def live_prefixes(catalogs: Catalogs) -> set[bytes]:
@@ -97,13 +97,13 @@ def middle_key(view: StorageView) -> Generator[None, None, bytes]:
     half = (sum(sizes.values()) + sum(size for _, size in files)) // 2
     below, middle, previous = 0, b"", b""
     for prefix in sorted(sizes):
-        archived = [file for file in files if file[0].startswith(prefix)]
-        size = sizes[prefix] + sum(size for _, size in archived)
+        history_files = [file for file in files if file[0].startswith(prefix)]
+        size = sizes[prefix] + sum(size for _, size in history_files)
         if below + size <= half:
             below += size
             continue
         step_start = below
-        for number, (key, size) in enumerate(heapq.merge(_versions(view, prefix), archived), 1):
+        for number, (key, size) in enumerate(heapq.merge(_versions(view, prefix), history_files), 1):
             if key != previous and below:
                 middle = key
                 if below + size // 2 >= half:
@@ -116,6 +116,6 @@ def middle_key(view: StorageView) -> Generator[None, None, bytes]:
 
 
 def _versions(view: StorageView, prefix: bytes) -> Iterator[tuple[bytes, int]]:
-    """Yield (key, size) for each version of a table or index that is not archived."""
+    """Yield (key, size) for each version of a table or index outside the history store."""
     for stored, value in stored_under(view.written_database(), prefix):
         yield stored[:-VERSION_LENGTH], len(stored) - VERSION_LENGTH + logical_bytes(stored, value) if value else 0

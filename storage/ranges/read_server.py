@@ -105,7 +105,7 @@ class Replicas(Protocol):
         """Return a storage view that has `key`, or None."""
 
     def hold_snapshot(self, owner: Any, snapshot: int | None) -> None:
-        """Keep the versions that `snapshot` reads from being archived or collected. None ends the owner's hold."""
+        """Keep the versions that `snapshot` reads out of the history store. None ends the owner's hold."""
 
     def note_read(self, view: StorageView, key: bytes, rows: int) -> None:
         """Count a request that has read this many rows, beginning at `key`, toward the load of a storage view."""

@@ -16,7 +16,7 @@ class ReplicaReport(msgspec.Struct, array_like=True, frozen=True, gc=False):
         middle_key: A key that divides the range into halves of similar size. It is empty until the range is larger than
             `range_bytes_max`, and if the range cannot be divided.
         reads_per_second, writes_per_second, load_key: The rates and `dividing_key` of `storage.ranges.load.LoadMeter`.
-        table_bytes: The part of `size_bytes` that is neither archived nor in a dropped table or index.
+        table_bytes: The part of `size_bytes` that is neither in the history store nor in a dropped table or index.
     """
 
     low: bytes

@@ -243,7 +243,7 @@ class StorageNode:
         return self._files.unused(".new")
 
     def hold_snapshot(self, owner: Hashable, snapshot: int | None) -> None:
-        """Keep what `snapshot` sees from being archived or deleted, in place of the owner's last one. None releases."""
+        """Keep what `snapshot` sees out of the history store, in place of the owner's last one. None releases."""
         if snapshot is None:
             self._holds.pop(owner, None)
         else:

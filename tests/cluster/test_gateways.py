@@ -1,6 +1,6 @@
 """Several gateway processes can share one port on a host, as docs/guides/deploy.md describes.
 
-Method: run a voting member and a non-voting follower as real processes. The kernel chooses which one accepts each
+Method: run a voting member and a non-voting replica as real processes. The kernel chooses which one accepts each
 psycopg connection. Every connection must see the rows inserted through all connections, regardless of the process that
 served them.
 """

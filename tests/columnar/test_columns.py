@@ -455,14 +455,14 @@ def test_large_tables_after_restarts() -> None:
 
 
 @pytest.mark.release
-def test_a_follower_serves_reports_without_columns_at_the_voter() -> None:
+def test_a_non_voting_replica_serves_reports_without_columns_at_the_voter() -> None:
     ports = free_port(), free_port()
     common = {"members": f"first=127.0.0.1:{ports[0]}", "peer_tls": "off", "analytics_bytes_max": "0"}
-    follower = {"roles": "storage,frontend", "peer_host": "127.0.0.1", "peer_port": str(ports[1])}
+    non_voting = {"roles": "storage,frontend", "peer_host": "127.0.0.1", "peer_port": str(ports[1])}
     with Server(node_id="1", node_name="first", **common) as first, first.connect() as writer:
         send_admin_request(first.data, MemberOrder("add", "reports", "127.0.0.1", ports[1]))
         writer.execute("create table t as select i id, 1 n from generate_series(1, 1000) i")
-        with Server(node_id="2", node_name="reports", **common, **follower) as reports:
+        with Server(node_id="2", node_name="reports", **common, **non_voting) as reports:
             for total in range(1001, 1004):
                 writer.execute("update t set n = n + 1 where id = 1")
                 with closing(Session(reports.dsn)) as session:

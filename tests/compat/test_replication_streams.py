@@ -246,13 +246,13 @@ def test_node_shutdown_and_crash() -> None:
         with node.connect() as connection:
             connection.execute("CREATE PUBLICATION stream FOR ALL TABLES")
             connection.execute("SELECT pg_create_logical_replication_slot('stream', 'pgoutput')")
-        follower = streaming(node)
+        consumer = streaming(node)
         assert node.process is not None
         node.process.send_signal(signal.SIGTERM)
-        assert ending(follower) == ["57P01"]
+        assert ending(consumer) == ["57P01"]
         assert node.process.wait(SECONDS_MAX) == 0
         node.start()
-        follower, temporary = streaming(node), node.connect()
+        consumer, temporary = streaming(node), node.connect()
         temporary.execute("SELECT pg_create_logical_replication_slot('stream_temporary', 'pgoutput', true)")
         node.kill()
         node.start()

@@ -1,7 +1,8 @@
 """A secondary process reads from the files of a storage view, and from the feed, exactly what has been committed.
 
-Method: a storage view takes random small and large transactions, and flushes, moves, archives and compacts at random. A
-`DirectStore` follows it, late and without any storage node to ask. Dictionaries give the expected rows.
+Method: a storage view takes random small and large transactions, and flushes, moves, fills its history store and
+compacts at random. A `DirectStore` follows it, late and without any storage node to ask. Dictionaries give the expected
+rows.
 """
 
 from __future__ import annotations
@@ -171,7 +172,7 @@ def test_random_histories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed:
             wanted = sorted([pair for pair in rows.items() if low <= pair[0] < high], reverse=reverse)
             scans.append((store.scan(low, high, snapshot, reverse=reverse), wanted))
             files = store.tables.files
-            seen.update(layers=bool(files.layers), archive=snapshot < files.history_us, ahead=files.commit_ts > newest)
+            seen.update(layers=bool(files.layers), history=snapshot < files.history_us, ahead=files.commit_ts > newest)
 
     with_host(tmp_path, test)
     assert len(+seen) == 3 or FUZZ

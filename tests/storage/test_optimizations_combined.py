@@ -1,8 +1,8 @@
 """Tests of all the storage view's optimizations in combination: every read must agree with the journal.
 
 Each optimization has its own tests, but those cannot detect interactions. For example, a scan may start at the
-remembered first live key of a queue table after that table's rows were archived; it must not then fall back to the
-first key of the storage view, which belongs to another table.
+remembered first live key of a queue table after that table's rows moved to the history store; it must not then fall
+back to the first key of the storage view, which belongs to another table.
 
 Method: a seed generates a history of small, partial and staged events in three adjacent key ranges, interleaved with
 the storage view's background work and with reads that continue across writes. The model is a dict of all versions.
@@ -129,7 +129,7 @@ class History:
             snapshot = max(view.horizon, snapshot - 10 * chance.randrange(8))
         self.reads.append((snapshot, self._reading(snapshot)))
         if chance.random() < 0.3:
-            self.reads.append((2**62, self._measuring()))  # a measurement does not hold back archiving
+            self.reads.append((2**62, self._measuring()))  # a measurement does not hold back the history store
         for _ in range(chance.choice([1, 30, 30])):
             self.reads = [each for each in self.reads if next(each[1], each) is None]
         store = view.store

@@ -50,10 +50,10 @@ def check(view: StorageView) -> None:
     assert finish(view.sizes.measure_sizes())[PREFIX] == sum(len(key + value) for key, value in expected)
 
 
-@pytest.mark.parametrize("archived", [0, 2, SUPERSEDED])
-def test_archiving_and_collecting_resume_within_a_record(tmp_path: Path, archived: int) -> None:
+@pytest.mark.parametrize("moved", [0, 2, SUPERSEDED])
+def test_moving_to_history_and_collecting_resume_within_a_record(tmp_path: Path, moved: int) -> None:
     view = replay(events_of(HISTORY), tmp_path)
-    for work, count in ((StorageView.move_to_history, archived), (StorageView.collect, SUPERSEDED)):
+    for work, count in ((StorageView.move_to_history, moved), (StorageView.collect, SUPERSEDED)):
         for number in range(count):
             assert work(view, 100) == 1
             if number == 1:

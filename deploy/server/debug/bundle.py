@@ -1,4 +1,4 @@
-"""Builds the debug bundle archive. Each part is collected in its own process, so a hang cannot block the rest.
+"""Builds the debug bundle. Each part is collected in its own process, so a hang cannot block the rest.
 
     for each part:  fork ──▶ collector ──pipe──▶ its file       within PART_SECONDS_MAX and PART_BYTES_MAX
                                          └─ failure ─▶ a line in SUMMARY.txt with the reason
@@ -115,12 +115,12 @@ def take(
 
 
 def write(target: IO[bytes], folder: str, parts: list[CollectedPart]) -> None:
-    """Write the parts to `target` as a gzipped tar archive, with SUMMARY.txt first."""
-    with tarfile.open(fileobj=target, mode="w:gz") as archive:
+    """Write the parts to `target` as a gzipped tar file, with SUMMARY.txt first."""
+    with tarfile.open(fileobj=target, mode="w:gz") as tarball:
         for name, content in [("SUMMARY.txt", summary(parts).encode())] + [part[:2] for part in parts if part.content]:
             about = tarfile.TarInfo(f"{folder}/{name}")
             about.size, about.mtime, about.mode = len(content), int(time.time()), 0o600
-            archive.addfile(about, io.BytesIO(content))
+            tarball.addfile(about, io.BytesIO(content))
 
 
 def summary(parts: list[CollectedPart]) -> str:

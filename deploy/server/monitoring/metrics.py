@@ -233,7 +233,7 @@ def _backup(value: Callable[[BackupRecord], float]) -> Callable[[Node], float | 
 
 
 def _served(value: Callable[[Services], float | Labelled]) -> Callable[[Node], float | Labelled | None]:
-    """Build a metric callback that reads the gateway, and returns None on a node that runs no SQL."""
+    """Build a metric callback that reads the SQL services, and returns None on a node that runs no SQL."""
     return lambda node: None if node.services is None else value(node.services)
 
 

@@ -1,4 +1,4 @@
-"""Adapters that implement the gateway's journal interfaces with a replica or with a client of a member's port."""
+"""Adapters that implement the frontend's journal interfaces with a replica or with a client of a member's port."""
 
 from __future__ import annotations
 

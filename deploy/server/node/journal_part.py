@@ -118,7 +118,7 @@ class JournalPart(ABC):
             self.context.spawn(self.versions.run(views, now_us, self.report_damage))
 
     def maintain_view(self, view: StorageView) -> None:
-        """Start archiving and collecting the view's old row versions."""
+        """Start moving the view's old row versions to the history store, and collecting them."""
         self.context.spawn(maintain(view, self.lifetime, self.clock.trusted_us, self.oldest_snapshot, self.horizon))
 
     @property

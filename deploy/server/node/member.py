@@ -3,7 +3,7 @@
 | kind of member          | view        | serves gateways and storage nodes |
 | ----------------------- | ----------- | --------------------------------- |
 | single node             | all keys    | only its own secondary processes              |
-| full node, follower     | all keys    | yes                               |
+| full node, non-voting   | all keys    | yes                               |
 | member without tables   | system keys | yes                               |
 | witness                 | none        | no                                |
 """

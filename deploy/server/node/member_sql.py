@@ -1,4 +1,4 @@
-"""The SQL part of a full node or a follower, whose gateway reads the storage view of its own replica."""
+"""The SQL part of a full node or a non-voting replica, whose sessions read the storage view of its own replica."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ READ_AHEAD_SECONDS = 0.5
 
 
 class MemberSql(SqlPart):
-    """A gateway on the replica and the storage view of the same process."""
+    """SQL sessions on the replica and the storage view of the same process."""
 
     def __init__(self, member: Member, limits: WireLimits, *, has_tls: bool) -> None:
         config, replica, view, clock = member.config, member.replica, member.view, member.context.environment.clock
         assert view is not None
         self._replica = replica
         self._ahead = ReadAhead(view.store)
-        self._for_gateways = member.sql_node_services
+        self._for_sql_nodes = member.sql_node_services
         ids = replica.transaction_ids
         backend = Backend(
             view=view,
@@ -65,19 +65,19 @@ class MemberSql(SqlPart):
         member.committer = self.services.committer
 
     def _roster(self) -> dict[str, Peer]:
-        if self._for_gateways is None:
+        if self._for_sql_nodes is None:
             return {}
         region = self.config.node.region
-        return gateways_in(self.services.view, region) | self._for_gateways.sql_members(region)
+        return gateways_in(self.services.view, region) | self._for_sql_nodes.sql_members(region)
 
     def _distant_roster(self) -> dict[str, Peer]:
-        if self._for_gateways is None:
+        if self._for_sql_nodes is None:
             return {}
-        members = self._for_gateways.distant_sql_members(includes_unknown=bool(self.context.hosted_as))
+        members = self._for_sql_nodes.distant_sql_members(includes_unknown=bool(self.context.hosted_as))
         return gateways_outside(self.services.view, self.config.node.region) | members
 
     def _granting_leader(self) -> Peer | None:
-        return self._for_gateways.granting_leader() if self._for_gateways is not None else None
+        return self._for_sql_nodes.granting_leader() if self._for_sql_nodes is not None else None
 
     def leads(self) -> bool:
         """Check whether this node is the journal's leader, or holds the job lease."""
@@ -85,9 +85,9 @@ class MemberSql(SqlPart):
 
     def is_in_charge(self) -> bool:
         """Check whether this node holds the leader lease or the job lease, so that no other node can be in charge."""
-        if self._for_gateways is None:
+        if self._for_sql_nodes is None:
             return self._replica.reads.has_lease
-        return self._for_gateways.leads_alone or super().is_in_charge()
+        return self._for_sql_nodes.leads_alone or super().is_in_charge()
 
     def _clean_up_after_members(self) -> None:
         def is_removed(node_id: int) -> bool:
@@ -101,7 +101,7 @@ class MemberSql(SqlPart):
         self._replica.machine.adjudicator.kept_since = snapshot
 
     def run(self) -> None:
-        """Start the background work of the gateway, and reading ahead."""
+        """Start the background work of the SQL services, and reading ahead."""
         super().run()
         assert self.listener is not None
         self._replica.applier.on_answered = self.listener.flush

@@ -32,7 +32,7 @@ def main(parent: int) -> None:
     channel.socket.setblocking(False)
     prepare_process(setup.config, secondary=setup.number)
     status = uvloop.run(_run(setup, channel))
-    channel.socket.detach()  # the main process kills a gateway whose channel is closed, and would not learn its status
+    channel.socket.detach()  # the main process kills one whose channel is closed, and would not learn its status
     sys.exit(status)
 
 

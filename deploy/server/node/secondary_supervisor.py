@@ -312,6 +312,6 @@ class SecondaryProcesses:
         return [secondary.number for secondary in self._secondaries if not secondary.is_serving]
 
     def samples(self) -> list[Samples]:
-        """Return the gateways' last metrics, with the counters of those that have ended, so that no counter falls."""
+        """Return the processes' last metrics, with the counters of those that have ended, so that no counter falls."""
         reports = [secondary.report for secondary in self._secondaries if secondary.report is not None]
         return [self._ended_counters, *[part for each in reports for part in (each.counters, each.gauges)]]

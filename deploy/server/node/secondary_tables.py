@@ -52,7 +52,7 @@ class WholeView:
         return self.views[0]
 
     def hold_snapshot(self, owner: Hashable, snapshot: int | None) -> None:
-        """Keep the versions that `snapshot` reads from being archived or collected. None ends the owner's hold."""
+        """Keep the versions that `snapshot` reads out of the history store. None ends the owner's hold."""
         if snapshot is None:
             self._holds.pop(owner, None)
         else:

@@ -8,7 +8,7 @@
 
 | node                           | journal part                | SQL part                 |
 | ------------------------------ | --------------------------- | ------------------------ |
-| single or full node, follower  | `member.Member`             | `member_sql.MemberSql`   |
+| single, full or non-voting     | `member.Member`             | `member_sql.MemberSql`   |
 | witness, member without tables | `member.Member`             |                          |
 | storage node                   | `storage_part.StoragePart`  |                          |
 | stateless gateway              | `gateway_sql.GatewayClient` | `gateway_sql.GatewaySql` |

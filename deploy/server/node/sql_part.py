@@ -1,4 +1,4 @@
-"""The SQL part of a node: its gateway, the PostgreSQL listener, and their background work.
+"""The SQL part of a node: its services, the PostgreSQL listener, and their background work.
 
 `deploy.server.node.member_sql` completes it for a node that has the tables, and `deploy.server.node.gateway_sql` for a
 stateless gateway.
@@ -102,7 +102,7 @@ _CANCEL = Kind[bytes, bool]("cancel request")
 
 
 class SqlPart(ABC):
-    """A gateway and its listener.
+    """A node's SQL services and their listener.
 
     Attributes:
         registry: Assigns the process IDs of clients.

@@ -41,9 +41,9 @@ def debug() -> None:
 def bundle(
     output: Path | None, data: str | None, config_file: Path | None, log: Path | None, unit: str, lines: int
 ) -> None:
-    """Collect a node's diagnostics in one archive.
+    """Collect a node's diagnostics in one tarball.
 
-    The archive contains the node's status, metrics, log and current stack traces, and information about its disk and
+    The tarball contains the node's status, metrics, log and current stack traces, and information about its disk and
     host. It contains no rows, statements, passwords, keys or tokens, but does contain the names of tables, roles and
     hosts.
 

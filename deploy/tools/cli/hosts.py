@@ -45,10 +45,10 @@ def _connect(file: Path, package: Path | None = None) -> Rollout:
     inventory, kept, keep = read_inventory(file), state_directory(file), click.get_current_context().with_resource
     sockets = Path(keep(tempfile.TemporaryDirectory(prefix="boreal-ssh-")))
 
-    def archive() -> Path:
+    def tarball() -> Path:
         return package or build(kept / "packages", inventory.kms_packages)
 
-    return keep(closing(Rollout(inventory, sockets, kept, archive, click.echo)))
+    return keep(closing(Rollout(inventory, sockets, kept, tarball, click.echo)))
 
 
 def _plan(rollout: Rollout, *, upgrade: bool) -> bool:

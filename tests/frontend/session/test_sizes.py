@@ -174,7 +174,7 @@ def test_relpages_follows_the_size(node: Server) -> None:
 
 
 def test_a_long_measurement_can_be_canceled(node: Server) -> None:
-    """An open snapshot holds back archiving, so the measurement has to read every updated row."""
+    """An open snapshot holds back the history store, so the measurement has to read every updated row."""
     with node.connect() as connection, node.connect() as holder:
         connection.execute("CREATE TABLE long AS SELECT 'abc' AS v FROM generate_series(1, 60000)")
         before = value(connection, "SELECT pg_table_size('long')")

@@ -111,8 +111,8 @@ def test_a_node_keeps_old_rows_for_a_slot_up_to_the_limit() -> None:
         wait_for_status(connection, "lost")
         shown = "SELECT restart_lsn, safe_wal_size, conflicting FROM pg_replication_slots"
         assert connection.execute(shown).fetchone() == (None, None, True)
-        with psycopg.connect(f"{node.dsn} replication=database", autocommit=True) as follower:
-            refused = follower.pgconn.exec_(START % b"s")
+        with psycopg.connect(f"{node.dsn} replication=database", autocommit=True) as consumer:
+            refused = consumer.pgconn.exec_(START % b"s")
             assert b"requested WAL segment 000000010000000000000001 has already been removed" in refused.error_message
         with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState, match="slot_bytes_max"):
             connection.execute(f"SELECT * FROM {changes}")

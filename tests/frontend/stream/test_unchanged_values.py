@@ -166,7 +166,7 @@ def test_no_patch_refers_to_a_row_of_its_own_transaction(ours: Connection, new_s
     ours.execute(SLOT)
     ours.execute(f"BEGIN; {new_storage}; {BUMP} WHERE id = 1; COMMIT")
     ours.execute(f"{BUMP} WHERE id = 1")
-    time.sleep(2)  # The error shows once the row's first version has been archived.
+    time.sleep(2)  # The error shows once the row's first version is in the history store.
     assert [each.count("l" * 17000) for each in sent(ours) if each.startswith("U")] == [1, 1]
 
 

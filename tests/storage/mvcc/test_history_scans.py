@@ -1,4 +1,4 @@
-"""A scan at an old snapshot must not lose a row that is archived while the scan runs."""
+"""A scan at an old snapshot must not lose a row that moves to the history store while the scan runs."""
 
 from __future__ import annotations
 

@@ -187,7 +187,7 @@ def with_entries(writes: list[Write], value: bytes, kind: WriteKind) -> list[Wri
 
 
 @pytest.mark.parametrize(("value", "kind"), [(b"newer", WriteKind.UPDATE), (b"", WriteKind.DELETE)])
-def test_changes_of_an_indexed_table_use_files_and_are_archived(
+def test_changes_of_an_indexed_table_use_files_and_reach_the_history_store(
     view: StorageView, tmp_path: Path, value: bytes, kind: WriteKind
 ) -> None:
     changed = rows(range(40), value, kind) + rows(range(40, 120, 3), value, kind) + rows(range(190, 192), value, kind)

@@ -1,8 +1,8 @@
 """Tests of storage views with bounds: selection of writes, the dealer, trimming, joining, and sizes.
 
 Method: a seed generates transactions with DDL, applied whole, in parts or staged, between which views are split,
-joined, crashed, archived and collected. Every view must then equal the model within its bounds at every retained
-snapshot.
+joined, crashed, and their old versions moved and collected. Every view must then equal the model within its bounds at
+every retained snapshot.
 """
 
 from __future__ import annotations
@@ -141,7 +141,7 @@ class Ranges:
     def joined(self, view: StorageView, other: StorageView) -> StorageView:
         """Join checkpoints of two views, and check the result at every snapshot that both have."""
         copies = [self.half(each, each.bounds) for each in (view, other)]
-        self.met["joined with other archives"] += view.garbage.history_us != other.garbage.history_us
+        self.met["joined with other history stores"] += view.garbage.history_us != other.garbage.history_us
         self.met["joined with other horizons"] += view.horizon != other.horizon
         self.met["joined with direct loads"] += bool(other.store.direct_loads)
         self.met["joined with layers"] += bool(other.store.layers)
@@ -213,7 +213,7 @@ def test_ranges_equal_the_model_through_splits_joins_and_crashes(
             view.close()
         met += ranges.met
         shutil.rmtree(ranges.path)
-    joins = {f"joined with {what}" for what in ("other archives", "other horizons", "direct loads", "layers")}
+    joins = {f"joined with {what}" for what in ("other history stores", "other horizons", "direct loads", "layers")}
     assert first_seed or met.keys() == {"with layers", "with staged rows", "crash before", "crash after", *joins}
 
 
