@@ -1,4 +1,4 @@
-"""The node's side of offloading: forking a bounded number of workers, relaying their messages, and ending them.
+"""The node's side of offloading: forking a bounded number of workers, forwarding their messages, and ending them.
 
 A fork blocks all sessions for 3 to 20 ms, and slows the node for as long again. Forks are therefore limited to
 1/`FORK_SHARE` of the time and happen in order of arrival, and at most `forked_workers_max` workers run concurrently. A
@@ -90,7 +90,7 @@ class WorkerPool:
         transaction_ids: The node's ID allocator, from which workers receive blocks of IDs.
 
     Attributes:
-        enabled: Whether work may be offloaded. False in workers and in standalone gateways (simulation, tools).
+        enabled: Whether work may be offloaded. False in workers and in standalone SQL services (simulation, tools).
         worker_side: The worker's own state in a worker process; None in the node.
         made, hung: The numbers of forked and hung workers, for metrics.
     """
@@ -367,7 +367,7 @@ class Worker:
             self.end()
 
     def follow(self) -> Work:
-        """Relay the worker's output and serve its requests until it ends; return its result or raise its error.
+        """Forward the worker's output and serve its requests until it ends; return its result or raise its error.
 
         Raises:
             LockConflict: The statement must wait for another transaction and then be retried.

@@ -14,15 +14,15 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from deploy.control.fleet import ranged_copies, restoration
+from deploy.control.fleet import ranged_clones, restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
-from deploy.control.fleet.audit_copies import AuditCopies
+from deploy.control.fleet.audit_replication import AuditReplicator
 from deploy.control.fleet.clocks import FleetClock, wrong_clocks
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.growth import Growth
-from deploy.control.fleet.host_keys import JOIN, LINK, RELAY
+from deploy.control.fleet.host_keys import JOIN, LINK, PROXY
 from deploy.control.fleet.identity import ensure_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
@@ -31,8 +31,8 @@ from deploy.control.fleet.monitor import SCRUB, FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
 from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.port import FleetPort
+from deploy.control.fleet.proxy import Proxy
 from deploy.control.fleet.registry import MEMBERS, Registry
-from deploy.control.fleet.relay import Relay
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.scaling import lacks_replicas
@@ -45,7 +45,7 @@ from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.fleet.usage_exchange import exchange_usage
 from deploy.control.service.administration import Override
 from deploy.control.service.api import AwsService, Calls
-from deploy.control.service.audit import Copies, record_action
+from deploy.control.service.audit import Replication, record_action
 from deploy.control.service.audit_store import AuditStore
 from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
@@ -163,15 +163,17 @@ class FleetHost:
         self.calls: Calls = self._registry
         self.records: Records = self._registry
         self.guard: Callable[[AwsService], AwsService] = self._registry.guard
-        self.audit_copies: Copies = AuditCopies(AuditStore(settings.directory, settings.audit_bytes_max), links, tasks)
+        self.audit_replication: Replication = AuditReplicator(
+            AuditStore(settings.directory, settings.audit_bytes_max), links, tasks
+        )
         self._state_backup = StateBackup(settings, control, links, tasks, self._is_steward, self._registry.save)
         self.backup_scope: BackupScope = self._state_backup
         self.override: Override = self._registry.override
         self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
         self._growth = Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
-        relay = self._relay = Relay(settings, control, links, tasks, store, supervisor, loads, trust.contexts[1])
-        self.destinations: Destinations = relay
-        handlers = {LINK: trust.guard(links.endpoint.admit), RELAY: trust.guard(relay.serve)}
+        proxy = self._proxy = Proxy(settings, control, links, tasks, store, supervisor, loads, trust.contexts[1])
+        self.destinations: Destinations = proxy
+        handlers = {LINK: trust.guard(links.endpoint.admit), PROXY: trust.guard(proxy.serve)}
         handlers[JOIN] = admission.tls, admission.serve_join
         port = FleetPort(handlers, self._nodes.find, supervisor, tasks)
         for each in sockets:
@@ -208,7 +210,7 @@ class FleetHost:
             logger.warning("waiting to join the fleet: %s", reason or "no seed has answered")
         with contextlib.suppress(TimeoutError, Unavailable):  # it continues in the background
             await asyncio.wait_for(self._comparison.compare(), CATCH_UP_SECONDS_MAX)
-        self._relay.caught_up.set()
+        self._proxy.caught_up.set()
 
         def is_complete() -> bool:
             member_count = sum(node.state == "member" for node in state.placements[SYSTEM].nodes)
@@ -230,7 +232,7 @@ class FleetHost:
     async def leave(self) -> None:
         """Tell the other hosts to send no more clients, and wait for their standbys to take this host's votes."""
         self._links.announce(is_stopping=True)
-        await asyncio.gather(self._takeover.wait_for_standbys(), self.audit_copies.spread())
+        await asyncio.gather(self._takeover.wait_for_standbys(), self.audit_replication.spread())
 
     async def close(self) -> None:
         """End all connections and background work."""
@@ -250,7 +252,7 @@ class FleetHost:
         own = replace(self._own, is_draining=known is not None and known.is_draining)
         changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
         changes = restoration.progress(self._settings, self._state, self._links, self._store) | changes
-        changes = ranged_copies.progress(self._state, self._links, self._store) | changes
+        changes = ranged_clones.progress(self._state, self._links, self._store) | changes
         if own != known:
             changes["host", own.name] = own
         return changes | self._admission.contribution()
@@ -290,7 +292,7 @@ class FleetHost:
 
     async def _publish_now(self, _: bool) -> list[str]:
         await self._publish()
-        await self.audit_copies.spread()
+        await self.audit_replication.spread()
         return await self._control.spread()
 
     async def _drain(self, request: tuple[str, bool]) -> bool:
