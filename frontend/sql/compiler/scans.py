@@ -243,7 +243,7 @@ class _Reader:
 
     def _binding(self, attribute: int) -> Binding:
         """Return the source of one attribute of the current row. Numbers below 1 are system columns."""
-        if attribute in self._places:
+        if attribute in self._places:  # The scan returns a tuple of only the needed columns.
             nullable, place = attribute not in self.not_null, self._places[attribute]
             if attribute in self._made:
                 return Binding(self._made[attribute], nullable)

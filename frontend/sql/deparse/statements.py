@@ -131,7 +131,7 @@ class Deparser(ExpressionDeparser):
     def _select(self, query: Select) -> str:
         """Format a plain SELECT or VALUES, without WITH, ORDER BY and LIMIT.
 
-        Each clause that is present adds its text. From FROM on, each starts a line, indented as in pg_get_viewdef.
+        Each clause that is present adds its text. The numbers are the indentations of pg_get_viewdef's layout.
         """
         if query.values is not None:
             return "VALUES " + ", ".join(f"({','.join(map(self.expression, row))})" for row in query.values)

@@ -203,8 +203,7 @@ class PlanDescriber:
     # ── node types ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _describe(self, plan: logical.Plan) -> Node:
-        """Return a node's type, its own properties and its children, under PostgreSQL's names where it has such a node."""
-        # Subclasses come before their bases: a join that is neither a hash join nor a nested loop is run by DuckDB.
+        """Return a node's type, its own properties and its children, under PostgreSQL's names where possible."""
         if isinstance(plan, logical.Scan):
             return self._scan(plan) | self._pushdown(plan)
         if isinstance(plan, OneTimeFilter):
@@ -241,7 +240,7 @@ class PlanDescriber:
             return self._virtual_scan(plan)
         if isinstance(plan, ColumnarScan):
             return self._columnar_scan(plan)
-        if isinstance(plan, logical.Join):
+        if isinstance(plan, logical.Join):  # Only a columnar scan still contains logical joins.
             found: Node = {"Node Type": "Columnar Join", "Join Type": plan.kind.capitalize()}
             self._add_join_filter(found, plan, plan.condition)
             return {**found, "Plans": [*self._children(plan.left), _as(self._node(plan.right), "Inner")]}

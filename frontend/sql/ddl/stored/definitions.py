@@ -257,7 +257,7 @@ def _verify_users(environment: DdlEnvironment, before: Catalog, oids: Sequence[i
     """Raise 0A000 unless the definitions that use the changed relations and types keep their meaning."""
     catalog = environment.draft.catalog
 
-    # Renames and detachments can also affect a definition through a column or parameter of the changed type.
+    # A change can also affect a definition through a column, parameter or result of the changed type.
     changed = detached | {
         oid
         for oid in oids
