@@ -107,7 +107,7 @@ def measure(directory: Path, megabytes: int, count: int) -> dict[str, object]:
             client.result()
         _check_exact(service, source, list(branches)[-1], loaded_position)
     for cluster in source, list(branches)[-1]:
-        command = [sys.executable, "-m", "deploy.cli", "verify", "--data", str(_data(service, cluster))]
+        command = [sys.executable, "-m", "deploy.cli", "data", "verify", "--data", str(_data(service, cluster))]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=foreign_environment())
     return {"table_megabytes": _megabytes(_data(service, source) / "view"), "branches": list(branches.values())}
 

@@ -167,7 +167,7 @@ def run(minutes: float, memory_mib: int, samples: Path) -> None:
             with load.connect() as connection:
                 for statement in SCHEMA.split(";"):
                     connection.execute(statement)
-            command = [sys.executable, "-m", "deploy.cli", "backup", f"{directory}/backup", "--follow"]
+            command = [sys.executable, "-m", "deploy.cli", "data", "backup", f"{directory}/backup", "--follow"]
             command += ["--data", str(data)]
             with subprocess.Popen(command, env=foreign_environment(), stdout=subprocess.DEVNULL) as backup:
                 try:

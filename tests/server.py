@@ -1,6 +1,6 @@
 """A real Boreal process that tests can start, kill, restart and verify, and a cluster of such processes by role.
 
-With the variable `SCALE_OUT=1`, every `Server` without `roles`, `members` or `workers` is a stateless gateway over
+With the variable `SCALE_OUT=1`, every `Server` without `roles`, `members` or `processes` is a stateless gateway over
 its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `LOCAL_GATEWAY=1`, such a
 `Server` instead has a worker process, which gets all its sessions (`tests.local_gateway_sessions`). With `PORTABLE=1`,
 every `Server` runs on the portable operating system layer (`tests.portable`).
@@ -89,11 +89,11 @@ class Server(NodeProcess):
         self.may_fork = True
         self.log_offset = 0
         self.behind: ScaleOut | None = None
-        is_plain = not {"roles", "members", "workers"} & set(settings)
+        is_plain = not {"roles", "members", "processes"} & set(settings)
         if is_plain and os.environ.get("SCALE_OUT"):
             self.become_gateway()
         elif is_plain and os.environ.get("LOCAL_GATEWAY"):
-            self.settings["workers"], self.module = "2", "tests.local_gateway_sessions"
+            self.settings["processes"], self.module = "2", "tests.local_gateway_sessions"
 
     def become_gateway(self) -> ScaleOut:
         """Make this node a stateless gateway of a new cluster before it starts, unless it is one. Return `behind`."""
@@ -129,8 +129,8 @@ class Server(NodeProcess):
             if self.module != "tests.tiny_thresholds":
                 settings.setdefault("BOREAL_ANALYTICS_BYTES_MAX", "1")
             settings.setdefault("BOREAL_LOCALE", os.environ.get("TEST_LOCALE", "C"))
-        if "workers" in self.settings:  # they start after the main process, and are not forked by the fork server
-            self.ready_seconds_max = READY_SECONDS_MAX * (1 + int(self.settings["workers"]))
+        if "processes" in self.settings:  # they start after the main process, and are not forked by the fork server
+            self.ready_seconds_max = READY_SECONDS_MAX * (1 + int(self.settings["processes"]))
         self.log_offset = self.log.stat().st_size
         return self._run([self.module, "start", *options], {**self.environment, **settings}, log)
 
@@ -175,7 +175,7 @@ class Server(NodeProcess):
             with_data = (*self.behind.members, *self.behind.storage_nodes)
             return min((node.verify() for node in with_data), key=lambda report: bool(report["ok"]))
         with open(os.devnull, "wb") as stderr:
-            process = self._run(["deploy.cli", "verify", "--data", str(self.data), "--json"], {}, stderr)
+            process = self._run(["deploy.cli", "data", "verify", "--data", str(self.data), "--json"], {}, stderr)
         assert process.stdout is not None
         with process.stdout:
             report: dict[str, object] = json.load(process.stdout)

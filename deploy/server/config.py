@@ -592,15 +592,6 @@ FlatConfig = msgspec.defstruct(
     forbid_unknown_fields=True,
 )
 """The settings as files, environment variables and flags name them, which is without sections."""
-ALIASES = {"workers": "processes", "copies_max": "forked_workers_max", "copy_bytes_max": "forked_worker_bytes_max"}
-"""Undocumented names of node settings, which existing configuration files have."""
-OBSOLETE = ("fast_commit", "commit_lead_ms", "read_path", "clock_error_us", "closed_ms")
-"""Settings that existing configuration files may have. They only tuned latency between regions, and are skipped."""
-
-
-def resolve_aliases(values: Mapping[str, Any], aliases: Mapping[str, str] = ALIASES) -> dict[str, Any]:
-    """Return settings under their documented names. If both names are given, the documented one takes precedence."""
-    return {aliases.get(key, key): value for key, value in values.items() if aliases.get(key) not in values}
 
 
 def load(
@@ -632,19 +623,17 @@ def load_settings(
 ) -> Settings:
     """Merge the three sources, as `load` does, into an instance of `model`. Raise ConfigError for an invalid one."""
     values: dict[str, Any] = {}
-    aliases = ALIASES if model is FlatConfig else {}
     if file is not None:
         try:
-            values.update(resolve_aliases(tomllib.loads(file.read_text("utf-8")), aliases))
-            values = {key: value for key, value in values.items() if key not in OBSOLETE}
+            values.update(tomllib.loads(file.read_text("utf-8")))
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
         _check(model, values, f"configuration file {file}")
     variables = {name.removeprefix("BOREAL_").lower(): name for name in environment if name.startswith("BOREAL_")}
-    for key, name in resolve_aliases(variables, aliases).items():
+    for key, name in variables.items():
         source = f"environment variable {name}"
         values[key] = _check(model, {key: _from_text(key, environment[name], source)}, source, strict=False)[key]
-    values.update(resolve_aliases({key: value for key, value in flags.items() if value is not None}, aliases))
+    values.update({key: value for key, value in flags.items() if value is not None})
     return msgspec.convert(_check(model, values, flags_source), model)
 
 
@@ -652,10 +641,6 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
     """Validate some of the settings and return their converted values. Errors name `source`."""
     for key in values:
         if key not in model.__struct_fields__:
-            if key in ("idle_exit_seconds", "fork_gateways", "gateways_max", "monitor_port"):
-                raise ConfigError(f"{source}: remove {key}: only a fleet starts gateways on demand now")
-            if key in OBSOLETE:
-                raise ConfigError(f"{source}: remove {key}: all regions have local reads and fast commit by default")
             close = difflib.get_close_matches(key, model.__struct_fields__, n=1)
             suggestion = f" (did you mean {close[0]}?)" if close else ""
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")

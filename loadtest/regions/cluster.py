@@ -75,7 +75,7 @@ class Regions:
         if self._wan:
             options += ["--wan", self._wan]
         self._process = subprocess.Popen(
-            [*_PROGRAM, "cluster", "start", "--data", str(self.directory), *options],
+            [*_PROGRAM, "sandbox", "start", "--data", str(self.directory), *options],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -141,11 +141,11 @@ class Regions:
         Args:
             nice: Niceness of the command and of every node that it starts.
         """
-        return self._boreal("cluster", *arguments, "--data", str(self.directory), nice=nice)
+        return self._boreal("sandbox", *arguments, "--data", str(self.directory), nice=nice)
 
     def member(self, node: str, *arguments: str) -> str:
         """Run a `boreal node member` subcommand on a node's data directory and return its output."""
-        return self._boreal("member", *arguments, "--data", str(self.directory / node / "data"))
+        return self._boreal("node", "member", *arguments, "--data", str(self.directory / node / "data"))
 
     def _boreal(self, *arguments: str, nice: int = 0) -> str:
         command = [*_PROGRAM, *arguments]

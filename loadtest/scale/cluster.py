@@ -62,7 +62,9 @@ class Cluster(dict[str, Node]):
         self._certify("ca")
 
     def _certify(self, *arguments: str) -> None:
-        subprocess.run([*_PROGRAM, "cert", *arguments, "--out", self._certificates], check=True, capture_output=True)
+        subprocess.run(
+            [*_PROGRAM, "auth", "cert", *arguments, "--out", self._certificates], check=True, capture_output=True
+        )
 
     def add(self, nodes: Mapping[str, Mapping[str, str]], disk_bytes: int = 0) -> None:
         """Start nodes, given as settings by name, and return once all are ready.

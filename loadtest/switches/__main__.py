@@ -95,7 +95,7 @@ def node(tree: Path, data: Path, off: Sequence[str], processes: int = 1) -> Iter
             "BOREAL_PG_SOCKET_DIRECTORY": tempfile.gettempdir(),
         }
         if processes > 1:  # an older commit does not know the setting
-            settings["BOREAL_WORKERS"] = str(processes)  # the name that more commits know
+            settings["BOREAL_PROCESSES"] = str(processes)
         with boreal_server(start_command(tree), settings, Path(copy)) as target:
             side = Side(target)
             with side.sessions[True], side.sessions[False]:

@@ -112,7 +112,7 @@ def run(*arguments: object, **variables: str) -> None:
 
 
 def erase(node: Server, *options: object) -> dict[str, Any]:
-    result = boreal("history", "erase", "--data", node.data, "--yes", "--json", "--timeout", 200, *options)
+    result = boreal("data", "history", "erase", "--data", node.data, "--yes", "--json", "--timeout", 200, *options)
     assert result.stdout, result.stderr
     report: dict[str, Any] = json.loads(result.stdout)
     assert result.exit_code == (not report["finished"])
@@ -139,7 +139,7 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
         for node in cluster.members:
             assert value_of(node, "SELECT count(*) FROM large") == 301
             flush(node)
-        run("backup", target, "--data", n1.data, "--base")
+        run("data", "backup", target, "--data", n1.data, "--base")
         n3.kill()
         for directory in (n1.data, n2.data, n3.data, target):
             found = markers.found_in(directory)
@@ -156,7 +156,7 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
         n2.start()
         wait_until(lambda: _is_writable(n1))
         wait_until(lambda: states(n1) == {"n1": "finished", "n2": "finished", "n3": "silent"})
-        result = boreal("history", "erase", "--data", n1.data, "--timeout", 0)
+        result = boreal("data", "history", "erase", "--data", n1.data, "--timeout", 0)
         assert result.exit_code == 1
         assert "has not finished on n3" in result.stderr
 
@@ -180,15 +180,15 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
             with closing(lines(node, "from=beginning")) as stream:
                 changes = (change for line in stream for change in line.get("changes", ()))
                 assert next(each for each in changes if each["table"] != "public.probe")["after"]["name"] == "bob"
-        run("backup", target, "--data", n1.data)
+        run("data", "backup", target, "--data", n1.data)
         assert cluster.stop() == 0
         for node in cluster.members:
             verified = verify_directory(node.data)
             assert verified.ok
             assert verified.begins == report["journal_begins"] > 1
-    run("backup", "verify", target)
+    run("data", "backup", "verify", target)
     restored = Server(tmp_path / "restored")
-    run("restore", target, "--data", restored.data)
+    run("data", "restore", target, "--data", restored.data)
     with restored:
         assert value_of(restored, people) == expected
 
@@ -219,8 +219,8 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
     markers = Markers()
     with Server(**SETTINGS) as node, node.connect() as reader:
         for options, message in ((("--before", "2999-01-01T00:00:00Z"), "in the future"), ((), "no erasure")):
-            assert message in boreal("history", "erase", "--data", node.data, "--yes", *options).stderr
-        assert boreal("history", "erase", "--data", node.data, "--before", "2020-01-01").exit_code == 2
+            assert message in boreal("data", "history", "erase", "--data", node.data, "--yes", *options).stderr
+        assert boreal("data", "history", "erase", "--data", node.data, "--before", "2020-01-01").exit_code == 2
         markers.run(node, "CREATE TABLE t (id int PRIMARY KEY, v text)\nINSERT INTO t VALUES (1, '{old}')")
         markers.run(node, "SELECT pg_create_logical_replication_slot('idle', 'pgoutput')")
         reader.execute("CREATE TABLE quiet (id int PRIMARY KEY)")
@@ -319,7 +319,7 @@ def test_witness_storage_nodes_and_gateway(tmp_path: Path) -> None:
     with cluster:
         (n1, _, witness), (s1, s2), [gateway] = cluster.members, cluster.storage_nodes, cluster.gateways
         markers.run(gateway, HISTORY)
-        run("backup", target, "--data", n1.data, "--base")
+        run("data", "backup", target, "--data", n1.data, "--base")
         for node in (witness, s2):
             node.stop()
             assert markers.found_in(node.data).keys() >= {"key", "large", "dropped"}
@@ -335,7 +335,7 @@ def test_witness_storage_nodes_and_gateway(tmp_path: Path) -> None:
             assert markers.found_in(directory).keys() <= {"kept"}, directory
         assert markers.found_in(s1.data)
         assert value_of(gateway, "SELECT more FROM person") == markers["kept"]
-        run("verify", "--cluster", "--data", n1.data, "--backup", target)
+        run("data", "verify", "--cluster", "--data", n1.data, "--backup", target)
 
 
 @pytest.mark.release
@@ -385,13 +385,13 @@ def test_reports_from_a_backup_do_not_count(tmp_path: Path) -> None:
         markers.run(n1, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
         erase(n1, "--before", "now", "--timeout", 0)
         wait_until(lambda: all("slots" in state for state in states(n1).values()))
-        run("backup", target, "--data", n1.data)
+        run("data", "backup", target, "--data", n1.data)
         assert erase(n1, "--expire-slots")["finished"]
-        run("backup", target, "--data", n1.data)
+        run("data", "backup", target, "--data", n1.data)
     new = ScaleOut(tmp_path / "new", generation="2", **shape)
     for node in new.members:
         settings = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
-        run("restore", target, "--data", node.data, **settings)
+        run("data", "restore", target, "--data", node.data, **settings)
     n1, n2, n3 = new.members
     assert markers.found_in(n3.data)
     with ExitStack() as stack:

@@ -71,10 +71,10 @@ def test_large_transactions_splits_erasure_and_restore(cluster: ScaleOut, tmp_pa
     check(one, two)
     member = cluster.members[0]
     erase(member, "--before", "now")
-    run("backup", tmp_path / "backup", "--data", member.data, "--base")
+    run("data", "backup", tmp_path / "backup", "--data", member.data, "--base")
     check(two)
     restored = Server(tmp_path / "restored")
-    run("restore", tmp_path / "backup", "--data", restored.data)
+    run("data", "restore", tmp_path / "backup", "--data", restored.data)
     with restored:
         check(restored)
         assert restored.stop() == 0

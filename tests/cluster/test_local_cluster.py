@@ -35,7 +35,7 @@ WITHIN_SECONDS = 60.0
 
 def boreal(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "deploy.cli", "cluster", *arguments],
+        [sys.executable, "-m", "deploy.cli", "sandbox", *arguments],
         capture_output=True,
         text=True,
         check=False,
@@ -157,7 +157,7 @@ def test_cluster_subcommands_end_to_end(tmp_path: Path) -> None:
     data, output = ["--data", str(tmp_path)], tmp_path / "output"
     with output.open("wb") as file:
         process = subprocess.Popen(
-            [sys.executable, "-m", "deploy.cli", "cluster", "start", "--base-port", "0", "--wan", "4ms,8ms,8ms", *data],
+            [sys.executable, "-m", "deploy.cli", "sandbox", "start", "--base-port", "0", "--wan", "4ms,8ms,8ms", *data],
             stdout=file,
             stderr=file,
             cwd=ROOT,
@@ -221,7 +221,7 @@ def test_a_node_that_cannot_start_does_not_stop_the_others(tmp_path: Path) -> No
     output = tmp_path / "output"
     with output.open("wb") as file:
         process = subprocess.Popen(
-            [sys.executable, "-m", "deploy.cli", "cluster", "start", "--data", str(tmp_path)],
+            [sys.executable, "-m", "deploy.cli", "sandbox", "start", "--data", str(tmp_path)],
             stdout=file,
             stderr=file,
             cwd=ROOT,

@@ -69,14 +69,14 @@ def test_backup_verification_and_erasure_across_merges(tmp_path: Path) -> None:
             return any(marker.encode() in path.read_bytes() for path in files)
 
         assert has_marker()
-        done = boreal("history", "erase", "--before", "now", "--yes", "--data", member)
+        done = boreal("data", "history", "erase", "--before", "now", "--yes", "--data", member)
         assert done.returncode == 0, done.stderr
         assert query(dsn, TOTALS) == expected
         assert cluster.stop() == 0
         assert not has_marker()
         assert all(verify_storage_node(node.data).ok for node in cluster.storage_nodes if [*node.data.rglob("*.sst")])
     restored = Server(tmp_path / "restored")
-    done = boreal("restore", tmp_path / "backup", "--data", restored.data)
+    done = boreal("data", "restore", tmp_path / "backup", "--data", restored.data)
     assert done.returncode == 0, done.stderr
     with restored:
         assert query(restored.dsn, TOTALS) == expected

@@ -50,7 +50,7 @@ CURRENT_TIME_QUERY = """SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YY
 def restore(cluster: LocalCluster, name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     configuration = cluster.directory / name / "boreal.toml"
     return subprocess.run(
-        [*COMMAND, "restore", *arguments, "--config", configuration],
+        [*COMMAND, "data", "restore", *arguments, "--config", configuration],
         env=foreign_environment(),
         capture_output=True,
         text=True,
@@ -69,7 +69,7 @@ def backup(tmp_path: Path) -> tuple[Path, str]:
         target = tmp_path / "backup"
         with psycopg.connect(lost.node("n2").dsn, autocommit=True) as client:
             client.execute("CREATE TABLE item (number integer PRIMARY KEY)")
-            follow = subprocess.Popen([*COMMAND, "backup", target, "--data", lost.data("n1"), *FOLLOW])
+            follow = subprocess.Popen([*COMMAND, "data", "backup", target, "--data", lost.data("n1"), *FOLLOW])
             for number in range(300):
                 client.execute("INSERT INTO item VALUES (%s)", [number])
             found = client.execute(CURRENT_TIME_QUERY).fetchone()
@@ -88,7 +88,9 @@ def backup(tmp_path: Path) -> tuple[Path, str]:
 
 
 def _listed(target: str) -> Any:
-    return json.loads(subprocess.run([*COMMAND, "backup", "list", target, "--json"], stdout=subprocess.PIPE).stdout)
+    return json.loads(
+        subprocess.run([*COMMAND, "data", "backup", "list", target, "--json"], stdout=subprocess.PIPE).stdout
+    )
 
 
 @pytest.mark.release
@@ -109,7 +111,7 @@ def test_new_cluster_starts_from_the_backup(backup: tuple[Path, str], tmp_path: 
     finally:
         new.stop()
     for name in ("n1", "n2", "n4"):
-        done = subprocess.run([*COMMAND, "verify", "--data", new.data(name)], capture_output=True, text=True)
+        done = subprocess.run([*COMMAND, "data", "verify", "--data", new.data(name)], capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
 
 
@@ -164,7 +166,7 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str], cleanu
                     "".join([f"{n}\t0\t{n * 7919:x}{n * 104729:x}{n * 31:x}\n" for n in range(first, first + 1000)])
                 )
     follow = subprocess.Popen(
-        [*COMMAND, "backup", "s3://backups/shop", "--data", lost.data("n1"), "--follow", "--every", "1"]
+        [*COMMAND, "data", "backup", "s3://backups/shop", "--data", lost.data("n1"), "--follow", "--every", "1"]
     )
     cleanup.callback(follow.kill)
     with ThreadPoolExecutor() as threads:
@@ -198,7 +200,7 @@ def _lose_and_restore(directory: Path, capfd: pytest.CaptureFixture[str], cleanu
         (event.position, event.hash) for event in _events(lost.data("n1")) if event.commit_ts <= restore_time_us
     ][-1]
     assert [event.hash for event in _events(new.data("n1")) if event.position == position] == [hash_value]
-    done = subprocess.run([*COMMAND, "verify", "--data", new.data("n1")], capture_output=True, text=True)
+    done = subprocess.run([*COMMAND, "data", "verify", "--data", new.data("n1")], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     with capfd.disabled():
         print(

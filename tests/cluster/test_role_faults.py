@@ -179,7 +179,7 @@ def check(cluster: ScaleOut, acknowledged: list[int], *verify_options: object) -
     for gateway in cluster.gateways:
         assert set(value_of(gateway, "SELECT array_agg(id) FROM debit JOIN credit USING (id)")) >= set(acknowledged)
     wait_until(lambda: value_of(cluster.gateways[0], "SELECT bool_and(state = 'serving') FROM sys.ranges"))
-    run("verify", "--cluster", "--tables", "--data", cluster.members[0].data, *verify_options)
+    run("data", "verify", "--cluster", "--tables", "--data", cluster.members[0].data, *verify_options)
     assert cluster.stop() == 0
     for node in (*cluster.members[:2], *cluster.storage_nodes):
         assert (report := node.verify())["ok"], report
@@ -272,7 +272,7 @@ def test_backup_erasure_and_restore(tmp_path: Path) -> None:
     (n1, *_), (g1, _) = cluster.members, cluster.gateways
     # Erasure leaves the boundaries of ranges, so the keys with markers are in the first table, far from any middle.
     with under_load(cluster, "--backup", target, prepare=lambda: markers.run(g1, HISTORY)) as ledger:
-        run("backup", target, "--data", n1.data, "--base")
+        run("data", "backup", target, "--data", n1.data, "--base")
         for node in cluster.storage_nodes:
             assert node.stop() == 0
             assert markers.found_in(node.data).keys() >= {"key", "unique", "large", "dropped"}
@@ -286,11 +286,11 @@ def test_backup_erasure_and_restore(tmp_path: Path) -> None:
             assert markers.found_in(directory).keys() <= {"kept"}, markers.found_in(directory)
         ledger.advance()
         backed_up = list(ledger.acknowledged)
-        run("backup", target, "--data", n1.data)
+        run("data", "backup", target, "--data", n1.data)
     restored = two_regions(tmp_path / "new", range_bytes_max="2000000", generation="2")
     for node in (*restored.members, *restored.storage_nodes):
         settings = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
-        run("restore", target, "--data", node.data, "--storage-nodes", "s1,s2", **settings)
+        run("data", "restore", target, "--data", node.data, "--storage-nodes", "s1,s2", **settings)
     try:
         restart(*restored.nodes)
         assert value_of(restored.gateways[1], "UPDATE person SET note = '' RETURNING more") == markers["kept"]

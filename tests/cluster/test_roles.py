@@ -168,7 +168,7 @@ def test_a_drained_node_can_be_stopped() -> None:
         connection.execute("CREATE TABLE notes AS SELECT n, md5(n::text) FROM generate_series(1, 2000) n")
         holders = "SELECT count(DISTINCT node_name) FROM sys.ranges WHERE state = 'serving'"
         until(lambda: connection.execute(holders).fetchone() == (2,))
-        drained = CliRunner().invoke(main, ["storage", "drain", "s1", "--data", str(nodes.members[0].data)])
+        drained = CliRunner().invoke(main, ["node", "storage", "drain", "s1", "--data", str(nodes.members[0].data)])
         assert drained.output.endswith("s1 has no replicas and can be stopped\n")
         nodes.storage_nodes[0].kill()
         assert connection.execute("SELECT sum(n) FROM notes").fetchone() == (2001000,)
@@ -185,7 +185,7 @@ def test_abandoned_storage_nodes_can_be_removed_at_a_full_node() -> None:
                 return connection.execute("SELECT count(*) FROM sys.ranges WHERE state = 'serving'").fetchone()
 
             def is_removed() -> bool:
-                CliRunner().invoke(main, ["storage", "drain", "s2", "--data", str(member.data)])
+                CliRunner().invoke(main, ["node", "storage", "drain", "s2", "--data", str(member.data)])
                 return not connection.execute("TABLE sys.ranges").fetchall()
 
             until(lambda: serving() == (2,))
@@ -276,6 +276,7 @@ def test_debug_bundle(cluster: LocalCluster, name: str, tmp_path: Path) -> None:
         sys.executable,
         "-m",
         "deploy.cli",
+        "node",
         "debug",
         "bundle",
         "--config",
@@ -333,7 +334,7 @@ def test_layout_by_region(tmp_path: Path) -> None:
 @pytest.mark.release
 def test_cluster_start_with_gateways_and_storage_nodes(tmp_path: Path) -> None:
     data = ("--data", str(tmp_path))
-    command = [sys.executable, "-m", "deploy.cli", "cluster", "start", "--gateways", "1", "--storage-nodes", "1"]
+    command = [sys.executable, "-m", "deploy.cli", "sandbox", "start", "--gateways", "1", "--storage-nodes", "1"]
     with subprocess.Popen(
         [*command, "--base-port", "0", "--wan", "12ms,62ms,60ms", *data],
         stdout=subprocess.PIPE,

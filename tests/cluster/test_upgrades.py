@@ -86,10 +86,10 @@ def test_a_data_directory_and_a_backup_from_before_the_first_release(tmp_path: P
         with node.connect() as connection:
             for statement in MADE:
                 connection.execute(statement)
-        boreal("backup", tmp_path / "backup", "--data", node.data)
+        boreal("data", "backup", tmp_path / "backup", "--data", node.data)
         assert node.stop() == 0
     node.checkout = restored.checkout
-    boreal("restore", tmp_path / "backup", "--data", restored.data)
+    boreal("data", "restore", tmp_path / "backup", "--data", restored.data)
     for each in (node, restored):
         with each:
             answers = {query: value_of(each, query) for query in ASKED if query.startswith("SELECT")}
@@ -99,28 +99,39 @@ def test_a_data_directory_and_a_backup_from_before_the_first_release(tmp_path: P
 
 
 def test_a_fleet_from_before_the_first_release(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    with ExitStack() as running:
-        with checkout(UNRELEASED) as previous:
-            with chdir(previous):  # `python -m` prefers the current directory
-                fleet = Fleet(tmp_path, EAST, EAST, EAST)
-                running.push(fleet)
-                fleet.launch(0)
-                for number in (1, 2):
-                    fleet.data(number).mkdir(parents=True)
-                    (fleet.data(number) / "fleet.key").write_bytes((fleet.data(0) / "fleet.key").read_bytes())
-                    fleet.launch(number)
-                status = [sys.executable, "-m", "deploy.cli", "fleet", "status", "--data", str(fleet.data(0))]
-                until(lambda: subprocess.run(status, check=False).returncode == 0)
-            cluster = fleet.client().create_cluster()
-            until(lambda: fleet.client().get_cluster(identifier=cluster["identifier"])["status"] == "ACTIVE")
-            fleet.run(0, cluster, "CREATE TABLE t (id bigint PRIMARY KEY)")
-            assert fleet.run(1, cluster, INSERT) == [(1,)]
-            fleet.stop(2)
+    current = Path.cwd()
+    with ExitStack() as running, checkout(UNRELEASED) as previous:
+        with chdir(previous):  # `python -m` prefers the current directory
+            fleet = Fleet(tmp_path, EAST, EAST, EAST)
+            running.push(fleet)
+            fleet.launch(0)
+            for number in (1, 2):
+                fleet.data(number).mkdir(parents=True)
+                (fleet.data(number) / "fleet.key").write_bytes((fleet.data(0) / "fleet.key").read_bytes())
+                fleet.launch(number)
+            status = [sys.executable, "-m", "deploy.cli", "fleet", "status", "--data", str(fleet.data(0))]
+            until(lambda: subprocess.run(status, check=False).returncode == 0)
+        cluster = fleet.client().create_cluster()
+        until(lambda: fleet.client().get_cluster(identifier=cluster["identifier"])["status"] == "ACTIVE")
+        fleet.run(0, cluster, "CREATE TABLE t (id bigint PRIMARY KEY)")
+        assert fleet.run(1, cluster, INSERT) == [(1,)]
+        fleet.stop(2)
+        ports = ("--pg-port", 0, "--api-port", 0)
+        assert "release 0.2.0 first" in boreal("serve", "--config", fleet.config(2), *ports, status=1)
+        with checkout("v0.2.0") as first_release, chdir(first_release):
             fleet.start(2)
             until(lambda: REFUSAL in capfd.readouterr().err)
             for number in range(3):
                 fleet.stop(number)
-        fleet.start(0, 1, 2)
-        fleet.settle()
-        assert [fleet.run(number, cluster, INSERT) for number in range(3)] == [[(2,)], [(3,)], [(4,)]]
-        until(lambda: not fleet.status().warnings)  # all hosts have their own keys
+            fleet.start(0, 1, 2)
+            fleet.settle()
+            until(lambda: not fleet.status().warnings)  # all hosts have their own keys
+            assert [fleet.run(number, cluster, INSERT) for number in range(3)] == [[(2,)], [(3,)], [(4,)]]
+
+            # Those keys have certificates from the CA that the hosts shared, which this release does not know.
+            with chdir(current):
+                for number in range(3):
+                    fleet.stop(number)
+                    fleet.start(number)
+                    fleet.settle()
+                    assert fleet.run(number, cluster, INSERT) == [(5 + number,)]

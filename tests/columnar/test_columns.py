@@ -485,6 +485,7 @@ def test_erasure_stops_the_process_and_deletes_its_files(server: Server, session
         sys.executable,
         "-m",
         "deploy.cli",
+        "data",
         "history",
         "erase",
         "--data",

@@ -75,7 +75,7 @@ def server() -> Iterator[Server]:
 
 def export(server: Server, target: Path | str, *options: str, user: str = "postgres") -> Result:
     return CliRunner().invoke(
-        main, ["export", str(target), f"postgresql://{user}@127.0.0.1:{server.port}/postgres", *options]
+        main, ["data", "export", str(target), f"postgresql://{user}@127.0.0.1:{server.port}/postgres", *options]
     )
 
 

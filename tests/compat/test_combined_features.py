@@ -304,15 +304,15 @@ def test_logical_replication(node: Server, db: Connection, expected: list[State]
 def test_backup(node: Server, db: Connection, expected: list[State], tmp_path: Path) -> None:
     target = tmp_path / "backup"
     work(db, expected, stop=3)
-    run("backup", target, "--data", node.data, "--base")
+    run("data", "backup", target, "--data", node.data, "--base")
     work(db, expected, 3, MIDDLE)
     middle = db.execute("SELECT clock_timestamp()").fetchall()[0][0].isoformat()
     work(db, expected, MIDDLE)
-    run("backup", target, "--data", node.data)
-    run("backup", "verify", target)
+    run("data", "backup", target, "--data", node.data)
+    run("data", "backup", "verify", target)
     for start, options in (MIDDLE, ["--at", middle]), (MIDDLE, ["--at", middle, "--recent"]), (len(WORKLOAD), []):
         restored = Server(tmp_path / f"restored{len(options)}")
-        run("restore", target, "--data", restored.data, *options)
+        run("data", "restore", target, "--data", restored.data, *options)
         with restored, restored.connect(prepare_threshold=None) as copy:
             work(copy, expected, start)
         assert restored.verify()["ok"]

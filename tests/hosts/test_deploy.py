@@ -63,9 +63,9 @@ class Operator:
         for kind in ("members", "clients"):
             authority, out = self.kept / kind, self.kept / f"{kind}-{name}"
             if not authority.exists():
-                self.boreal("cert", "ca", "--out", authority)
+                self.boreal("auth", "cert", "ca", "--out", authority)
             if not out.exists():
-                self.boreal("cert", "node", name, "--host", machine.address, "--ca", authority, "--out", out)
+                self.boreal("auth", "cert", "node", name, "--host", machine.address, "--ca", authority, "--out", out)
             shutil.copy(authority / "ca.pem", machine.root / "etc/boreal" / kind)
             for suffix in (".pem", ".key"):
                 shutil.copy(out / f"{name}{suffix}", machine.root / "etc/boreal" / kind / f"node{suffix}")
@@ -201,7 +201,9 @@ def wait_for_backup(operator: Operator, variables: dict[str, str]) -> dict[str, 
     position = int(operator.ask("n2", "SELECT max(position) FROM sys.journal"))
     lines = tuple(f"{name}={value}" for name, value in variables.items())
     while True:
-        listed: dict[str, Any] = json.loads(operator.boreal("backup", "list", BUCKET, "--json", variables=lines))
+        listed: dict[str, Any] = json.loads(
+            operator.boreal("data", "backup", "list", BUCKET, "--json", variables=lines)
+        )
         if listed["spans"][-1]["last"] >= position:
             return listed
         time.sleep(1)
@@ -223,7 +225,7 @@ def test_the_backup_resumes_after_a_power_failure(operator: Operator, tmp_path: 
         n1.run("systemctl is-active boreal-backup-expire.timer; systemctl start boreal-backup-expire")
         assert "removed: 0 journal segments" in n1.run("journalctl --sync; journalctl --unit=boreal-backup-expire")
         server, lines = Server(tmp_path / "restored"), tuple(f"{name}={value}" for name, value in variables.items())
-        operator.boreal("restore", BUCKET, "--data", server.data, "--key", tmp_path / "key", variables=lines)
+        operator.boreal("data", "restore", BUCKET, "--data", server.data, "--key", tmp_path / "key", variables=lines)
         with server, server.connect() as connection:
             assert connection.execute("SELECT count(*) FROM backed_up").fetchone() == (1000,)
         n1.run("systemctl disable --now boreal-backup")

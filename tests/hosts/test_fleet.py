@@ -61,11 +61,12 @@ class Operator:
         self.inventory.write_text(example.replace("idle_seconds = 60", "idle_seconds = 1"))
 
     def command(self, verb: str, *arguments: str | Path) -> list[str | Path]:
-        return [sys.executable, "-m", "deploy.cli", "hosts", verb, self.inventory, *arguments]
+        words = ("status", "--inventory") if verb == "status" else ("fleet", verb)
+        return [sys.executable, "-m", "deploy.cli", *words, self.inventory, *arguments]
 
     def hosts(self, verb: str, *arguments: str | Path, fails: bool = False) -> str:
         began, done = time.monotonic(), self.machines.operate(*self.command(verb, *arguments))
-        print(f"\n$ boreal hosts {verb}   ({time.monotonic() - began:.0f} s)\n{done.stdout}{done.stderr}")
+        print(f"\n$ boreal fleet {verb}   ({time.monotonic() - began:.0f} s)\n{done.stdout}{done.stderr}")
         assert bool(done.returncode) == fails, done.stdout + done.stderr
         return done.stdout + done.stderr
 

@@ -43,7 +43,7 @@ def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stdout + done.stderr
         n1.run("boreal sql -c \"CREATE ROLE app LOGIN PASSWORD 'kept'; CREATE TABLE t (id serial PRIMARY KEY)\"")
         before = n1.run("systemctl show boreal --property=MainPID")
-        operator.boreal("hosts", "deploy", new, "--yes", "--package", build(place / "packages"))
+        operator.boreal("fleet", "deploy", new, "--yes", "--package", build(place / "packages"))
         assert n1.run("systemctl show boreal --property=MainPID") == before
         n1.run("boreal sql -c 'INSERT INTO t VALUES (DEFAULT); ALTER TABLE t OWNER TO app'")
         page = (ROOT / "docs/guides/install.md").read_text("utf-8")

@@ -401,7 +401,7 @@ def test_forking(off: str) -> None:
 @pytest.mark.parametrize("off", [pytest.param("shared_position", marks=pytest.mark.release), ""])
 def test_shared_position(off: str) -> None:
     """A worker that is not behind reads its cached rows while the main process is stopped."""
-    with Server(workers="2", optimizations_off=off) as server, sessions(server, 2) as (main, other):
+    with Server(processes="2", optimizations_off=off) as server, sessions(server, 2) as (main, other):
         main.execute("create table t (id int primary key, a int); insert into t values (1, 7)")
         assert other.execute("select a from t where id = 1").fetchall() == [(7,)]
         os.kill(server.pid, signal.SIGSTOP)

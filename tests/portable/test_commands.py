@@ -94,7 +94,7 @@ def test_demo_sql_and_mcp() -> None:
 
 
 def test_cluster() -> None:
-    command = [*BOREAL, "cluster", "start", "--base-port", "0", "--wan", "2ms,2ms,2ms"]
+    command = [*BOREAL, "sandbox", "start", "--base-port", "0", "--wan", "2ms,2ms,2ms"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as cluster:
         try:
             assert any("The cluster is ready" in line for line in cluster.stdout)
@@ -115,7 +115,7 @@ def test_pytest_fixture(monkeypatch: pytest.MonkeyPatch) -> None:
     subprocess.run([sys.executable, "-m", "pytest", "-p", "boreal.pytest_plugin"], check=True)
 
 
-@pytest.mark.parametrize("command", ["serve", "hosts status", "start --kms-key file:///k"])
+@pytest.mark.parametrize("command", ["serve", "fleet package new", "start --kms-key file:///k"])
 def test_linux_only_commands_say_so(command: str) -> None:
     done = subprocess.run([*BOREAL, *command.split()], capture_output=True, text=True, check=False)
     assert done.returncode == 1

@@ -416,7 +416,19 @@ def test_a_search_can_be_canceled_while_the_process_is_stuck(db: Database) -> No
 def test_erasure_ends_the_process(db: Database) -> None:
     (process,), behind = faiss_processes(db.server), db.server.behind
     data = db.server.data if behind is None else behind.members[0].data
-    command = [sys.executable, "-m", "deploy.cli", "history", "erase", "--data", str(data), "--before", "now", "--yes"]
+    command = [
+        sys.executable,
+        "-m",
+        "deploy.cli",
+        "data",
+        "history",
+        "erase",
+        "--data",
+        str(data),
+        "--before",
+        "now",
+        "--yes",
+    ]
     subprocess.run(command, check=True, capture_output=True)
     wait_until(lambda: process not in faiss_processes(db.server))
     db.nearest()

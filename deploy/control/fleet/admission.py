@@ -134,7 +134,7 @@ class HostAdmission:
         hosts, own = self._state.hosts, self._links.name
         actions = {} if own in hosts or ("host", own) not in changes else {own: "AddHost"}
         for name in [name for (table, name), new in changes.items() if table == "host" and new is None]:
-            ending = removal(self._state, name) if hosts[name].is_draining or name in self._trust.upgrading else {}
+            ending = removal(self._state, name) if hosts[name].is_draining else {}
             actions[name] = "RemoveHost" if ending else "ForgetHost"
             changes = changes | ending | (origins.release(self._state, name) if ending else {})
         keys = [new for (table, _), new in changes.items() if table == "key"]
@@ -144,17 +144,12 @@ class HostAdmission:
         for name, action in actions.items():
             await asyncio.to_thread(record_action, self._directory, action, {"host": name}, actor=f"host/{own}")
 
-    def contribution(self) -> Changes:
-        """Return this host's admission if it comes from an earlier release, and the state lacks that."""
-        name, (address, port) = self._links.name, self._links.present[self._links.name].address
-        own = Admission(self._trust.key.certificate, f"{address}:{port}")
-        return {(ADMISSIONS.name, name): own} if name in self._trust.upgrading else {}
-
     def warnings(self) -> list[str]:
         """Return a sentence for each host that has access without being in use, and for each doubted origin."""
-        found = dict.fromkeys(absent(self._state), "is not in use, but can still connect")
-        found |= dict.fromkeys(self._trust.upgrading, "has no key of its own yet, so fleet.key still admits hosts")
-        unused = [f"host {name} {what}; start it, or run `boreal fleet remove {name}`" for name, what in found.items()]
+        unused = [
+            f"host {name} is not in use, but can still connect; start it, or run `boreal fleet remove {name}`"
+            for name in absent(self._state)
+        ]
         return [*unused, *origins.doubted(self._state).values()]
 
     async def serve_join(self, reader: PeerReader, writer: asyncio.StreamWriter) -> None:

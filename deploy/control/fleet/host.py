@@ -23,7 +23,7 @@ from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.host_keys import JOIN, LINK, RELAY
-from deploy.control.fleet.identity import ensure_host_key, own_host
+from deploy.control.fleet.identity import check_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
@@ -121,7 +121,7 @@ class FleetHost:
             )
             raise refusal
         own = self._own = own_host(settings)
-        ensure_host_key(settings.directory, own.name, state)
+        check_host_key(settings.directory, own.name, state)
         trust, tasks = Trust(settings.directory, state), Tasks()
         self._tasks = tasks
         presence = Presence(
@@ -253,7 +253,7 @@ class FleetHost:
         changes = ranged_copies.progress(self._state, self._links, self._store) | changes
         if own != known:
             changes["host", own.name] = own
-        return changes | self._admission.contribution()
+        return changes
 
     async def _publish(self) -> None:
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)

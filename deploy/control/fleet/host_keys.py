@@ -22,8 +22,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID
 
-from deploy.control.service.fleet_keys import FleetKeys
-from deploy.server.certificates import derive_authority, derive_secret, load_pair, peer_contexts, private_pem
+from deploy.server.certificates import derive_secret, load_pair, peer_contexts, private_pem
 from journal.durable_files import replace_file
 
 FILE_NAME = "host.key"
@@ -49,13 +48,6 @@ class HostKey:
         pair = load_pair(directory / FILE_NAME, "join the fleet again with `boreal fleet join`")
         return cls(_common_name(pair[0].subject), pair)
 
-    @classmethod
-    def for_upgrade(cls, name: str, keys: FleetKeys) -> HostKey:
-        """Create a key with a certificate from the CA that all hosts of earlier releases shared."""
-        new = cls(name)
-        new.certificate = _sign(*_shared_authority(keys), new._key.public_key(), _names(name))
-        return new
-
     def write(self, directory: Path) -> None:
         """Store the key durably. Raise OSError."""
         replace_file(directory / FILE_NAME, _pem([self.certificate]).encode() + private_pem(self._key))
@@ -71,21 +63,10 @@ class HostKey:
         return _pem(self._authorities(journal, hosts)), identity
 
     def contexts(
-        self,
-        directory: Path,
-        hosts: Iterable[bytes] = (),
-        issuers: Iterable[bytes] = (),
-        shared: FleetKeys | None = None,
+        self, directory: Path, hosts: Iterable[bytes] = (), issuers: Iterable[bytes] = ()
     ) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        """Return (server, client) contexts that accept this host, `hosts`, and the hosts that `issuers` have admitted.
-
-        Args:
-            shared: Also accept the certificates of `for_upgrade`.
-        """
+        """Return (server, client) contexts that accept this host, `hosts`, and those that `issuers` have admitted."""
         trusted = [*hosts, *self._authorities(_HOSTS, issuers)]
-        if shared is not None:
-            name, key = _shared_authority(shared)
-            trusted.append(_sign(name, key, key.public_key(), [name], is_authority=True))
         file = str(directory / FILE_NAME)
         contexts = peer_contexts(file, file, file)
         for context in contexts:
@@ -149,10 +130,6 @@ def _sign(
     if not is_authority:
         builder = builder.add_extension(x509.SubjectAlternativeName(map(x509.DNSName, names)), critical=False)
     return builder.sign(signer, SHA256()).public_bytes(Encoding.DER)
-
-
-def _shared_authority(keys: FleetKeys) -> tuple[str, ec.EllipticCurvePrivateKey]:
-    return derive_authority(derive_secret(keys.all[0], _HOSTS))
 
 
 def _scoped(key: ec.EllipticCurvePublicKey, scope: str) -> str:

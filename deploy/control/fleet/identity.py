@@ -86,14 +86,17 @@ def read_host(directory: Path) -> Host:
         raise refusal from error
 
 
-def ensure_host_key(directory: Path, name: str, state: State) -> None:
-    """Give a host of an earlier release its own key. Raise ConfigError if any other host has none."""
-    if not (directory / host_keys.FILE_NAME).exists():
-        if name not in state.hosts or name in state.read(ADMISSIONS):
-            refusal = ConfigError(f"{directory} has no {host_keys.FILE_NAME}, and fleet.key alone admits no host")
-            refusal.next_step = JOIN_HINT
-            raise refusal
-        HostKey.for_upgrade(name, state.fleet_keys).write(directory)
+def check_host_key(directory: Path, name: str, state: State) -> None:
+    """Raise ConfigError if a host's directory lacks the host's own key."""
+    if (directory / host_keys.FILE_NAME).exists():
+        return
+    refusal = ConfigError(f"{directory} has no {host_keys.FILE_NAME}, and fleet.key alone admits no host")
+    # Only builds before 0.2.0 recorded a host without an admission.
+    if name in state.hosts and name not in state.read(ADMISSIONS):
+        refusal.next_step = "Upgrade this fleet to release 0.2.0 first, which gives each host its own key."
+    else:
+        refusal.next_step = JOIN_HINT
+    raise refusal
 
 
 async def found(settings: ServiceSettings) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from deploy.control.fleet.control import Control
-from deploy.control.fleet.identity import ensure_host_key, found, read_host
+from deploy.control.fleet.identity import check_host_key, found, read_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.state import State
 from deploy.control.fleet.tasks import Tasks
@@ -27,7 +27,7 @@ async def recover(settings: ServiceSettings) -> None:
         presence = Presence(
             own.name, (own.address, own.port), shared_settings(settings), state.version, is_stopping=True
         )
-        ensure_host_key(settings.directory, own.name, state)
+        check_host_key(settings.directory, own.name, state)
         trust = Trust(settings.directory, state)
         links = Links(presence, trust.contexts, tasks)
         closing.push_async_callback(tasks.close)

@@ -98,7 +98,7 @@ class KeyRotation:
     def _start(self) -> Changes:
         state, admissions = self._state, self._state.read(ADMISSIONS)
         for name in state.hosts.keys() - admissions.keys():
-            raise Unavailable(f"host {name} has no key of its own yet: start it, or run `boreal fleet remove {name}`")
+            raise Unavailable(f"host {name} has no key of its own: run `boreal fleet remove {name}`")
         if state.rotation is not None and state.rotation.stage == "finishing":
             raise Unavailable("the previous rotation is finishing: wait for it with `boreal fleet rotate --finish`")
         if doubts := list(doubted(state).values()):

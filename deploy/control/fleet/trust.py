@@ -50,7 +50,6 @@ class Trust:
 
     Attributes:
         certificates: Those of the accepted hosts, by name.
-        upgrading: The hosts of an earlier release whose own key is not in the state yet. The fleet's key admits them.
         contexts: For accepting and for opening connections. The handlers of the first need `guard`.
         on_change: Callbacks that get the names of the hosts whose entry in `certificates` has changed.
     """
@@ -58,7 +57,6 @@ class Trust:
     def __init__(self, directory: Path, state: State) -> None:
         self.key = HostKey.read(directory)
         self.certificates: dict[str, bytes] = {}
-        self.upgrading: set[str] = set()
         self.on_change: list[Callable[[set[str]], None]] = []
         self._directory = directory
         self._state = state
@@ -74,11 +72,8 @@ class Trust:
         state = self._state
         if state.version >= self._known.version and (admissions := state.read(ADMISSIONS)) != self._known.by_name:
             self._known, self._current = Admissions(state.version, dict(admissions)), None
-        if (upgrading := state.hosts.keys() - self._known.by_name.keys()) != self.upgrading:
-            self.upgrading, self._current = upgrading, None
         admitted = {name: each.certificate for name, each in self._known.by_name.items() if not each.removed_under}
-        seen = {name: each for name, each in self.certificates.items() if name in upgrading}
-        self._use(admitted | seen | {self.key.name: self.key.certificate})
+        self._use(admitted | {self.key.name: self.key.certificate})
 
     async def save(self) -> None:
         """Store the admissions if they have changed. Raise OSError."""
@@ -95,9 +90,6 @@ class Trust:
             return (
                 f"host {name} {REMOVED if known.certificate == certificate else 'has another key than it joined with'}"
             )
-        if name in self.upgrading and name not in self.certificates:
-            self._use(self.certificates | {name: certificate})
-            return ""
         if issuer_of(certificate) in map(scoped_name, self.certificates.values()):
             return ""  # it has joined later than this copy of the state, through a host that is accepted
         return FULL_STOP if name == LINK else f"host {name} is not in the fleet"
@@ -144,7 +136,6 @@ class Trust:
 
             # A removed host passes the handshake, so that it can be told. Certificates that it has issued do not.
             known = [each.certificate for each in self._known.by_name.values()]
-            shared = self._state.fleet_keys if self.upgrading else None
-            self._current = self.key.contexts(self._directory, known, self.certificates.values(), shared)
+            self._current = self.key.contexts(self._directory, known, self.certificates.values())
             self._current[1].sslobject_class = Checked
         return self._current

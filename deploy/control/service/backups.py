@@ -380,7 +380,7 @@ class Backups:
         is_ranged = record.membership is not None and record.membership.is_ranged
         position = read_position(store.directory(record.identifier))
         if not (is_ranged and position and await self._in_folder(folder, partial(_reaches, position))):
-            await run_command(store, record, "backup", "take", address, *options, target=address)
+            await run_command(store, record, "data", "backup", "take", address, *options, target=address)
         if expires and settings.backup_keep_days:
             lag_days = round((trusted_time() - expiry_time()) / 86_400, 3)  # the command has only the host's clock
             keep = f"--keep={settings.backup_keep_days + lag_days}"
@@ -390,7 +390,7 @@ class Backups:
     async def _attempt(self, record: Cluster, command: str, address: str, *options: str) -> None:
         """Run an optional command, whose failure is only a warning."""
         try:
-            await run_command(self._store, record, "backup", command, address, *options, target=address)
+            await run_command(self._store, record, "data", "backup", command, address, *options, target=address)
         except CommandFailed as error:
             logger.warning("cluster %s: `boreal data backup %s` has failed: %s", record.identifier, command, error)
             self._warnings[record.journal_key, command] = f"it is current, but `{command}` has failed: {error}"
@@ -502,7 +502,7 @@ class Backups:
                 address = self._address(record.backup_folder)
                 options = ("--yes", "--expire-slots", "--expire-backups", f"--backup={address}")
                 await run_command(
-                    store, record, "history", "erase", data_option(store, record), *options, target=address
+                    store, record, "data", "history", "erase", data_option(store, record), *options, target=address
                 )
             return True
 

@@ -13,7 +13,7 @@ from msgspec import Meta
 from deploy.control.service.fleet_keys import FleetKeys
 from deploy.server.backup.status_file import recorded_address
 from deploy.server.certificates import LocalTls, host_names
-from deploy.server.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load, resolve_aliases
+from deploy.server.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load
 from deploy.server.logs import LogFormat
 from frontend.wire.auth.policies import Memberships, parse_memberships
 from journal.durable_files import replace_file
@@ -288,8 +288,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
 
     def cluster_config(self, profile: str = "") -> Config:
         """Return the node settings of a profile's clusters. Raise ConfigError if `cluster_settings` is invalid."""
-        tuned = resolve_aliases(self.cluster_settings)
-        for name in tuned.keys() - CLUSTER_TUNABLE:
+        for name in self.cluster_settings.keys() - CLUSTER_TUNABLE:
             raise ConfigError(f"cluster_settings: {name} is not one of {', '.join(sorted(CLUSTER_TUNABLE))}")
         for name in ("cluster_memory_bytes_max", "cluster_cpu_percent_max", "cluster_tasks_max"):
             if not self.isolate_accounts and getattr(self, name) != getattr(ServiceSettings(), name):
@@ -299,7 +298,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         tls, profile = LocalTls.of(self.tls_directory), profile or self.profile
         shared = {
             **CLUSTER_DEFAULTS,
-            **tuned,
+            **self.cluster_settings,
             **{name: getattr(self, name) for name in ("region", "pg_port", "log_level", "log_format")},
             "profile": profile,
             "authentication": "iam-or-password" if profile == "postgres" else "scram",

@@ -185,7 +185,7 @@ def recover(config_file: Path | None) -> None:
 @_data
 @json_option
 def status(cluster: str | None, data: Path | None, as_json: bool) -> None:
-    """Show the status of the fleet, like `boreal status`."""
+    """Show the status of the fleet. `boreal fleet upgrade`, also that of release 0.2.0, runs this on the hosts."""
     with errors_as_json(as_json, {}):
         show_fleet(fleet_directory(data), cluster, as_json)
 

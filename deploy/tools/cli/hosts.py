@@ -11,7 +11,7 @@ import click
 
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.fleet import exit_with_status, restore_host
-from deploy.tools.cli.options import file_option, json_option, option
+from deploy.tools.cli.options import file_option, option
 from journal.system import require_linux
 
 if TYPE_CHECKING:
@@ -24,15 +24,6 @@ _package = file_option(
     help="A prebuilt package [default: build one from the local sources].",
 )
 _yes = click.option("--yes", is_flag=True, help="Apply changes without asking for confirmation.")
-
-
-@click.group()
-def hosts() -> None:
-    """Install and upgrade a fleet on your own hosts over SSH.
-
-    The hosts are described in one inventory file (see docs/guides/install.md).
-    """
-    require_linux("`boreal hosts`")
 
 
 def _connect(file: Path, package: Path | None = None) -> Rollout:
@@ -71,7 +62,7 @@ def _plan(rollout: Rollout, *, upgrade: bool) -> bool:
     return any(plans.values())
 
 
-@hosts.command("check")
+@click.command("check")
 @_inventory
 @_package
 def hosts_check(inventory: Path, package: Path | None) -> None:
@@ -84,7 +75,7 @@ def hosts_check(inventory: Path, package: Path | None) -> None:
     _plan(_connect(inventory, package), upgrade=False)
 
 
-@hosts.command("deploy")
+@click.command("deploy")
 @_inventory
 @_package
 @_yes
@@ -97,7 +88,7 @@ def hosts_deploy(inventory: Path, package: Path | None, yes: bool) -> None:
     _run_rollout(inventory, package, yes, upgrade=False)
 
 
-@hosts.command("upgrade")
+@click.command("upgrade")
 @_inventory
 @_package
 @_yes
@@ -110,7 +101,7 @@ def hosts_upgrade(inventory: Path, package: Path | None, yes: bool) -> None:
     _run_rollout(inventory, package, yes, upgrade=True)
 
 
-@hosts.command("restore")
+@click.command("restore")
 @click.argument("target")
 @click.option(
     "--key",
@@ -156,7 +147,7 @@ def _run_rollout(
     rollout.apply()
 
 
-@hosts.command("package")
+@click.command("package")
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
 @click.option("--with", "further", multiple=True, metavar="NAME", help="Include a KMS client: boto3 or hvac.")
 def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
@@ -171,19 +162,13 @@ def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
     click.echo(build(directory, further))
 
 
-@hosts.command("status")
-@_inventory
-@json_option
-def hosts_status(inventory: Path, as_json: bool) -> None:
-    """Show what `boreal status` shows on the first host that answers.
-
-    Exit status: 0 if any one host may be stopped; 1 otherwise.
-    """
+def show_status(inventory: Path, as_json: bool) -> None:
+    """Print the status from the first host that answers. Exit with 0 if any one host may be stopped, or with 1."""
     rollout = _connect(inventory)
     exit_with_status(rollout.status(*rollout.remotes), None, as_json)
 
 
-@hosts.command("logs")
+@click.command("logs")
 @_inventory
 @option("--since", default="-1h", metavar="TIME", help="Start time, in the format of journalctl --since.")
 @option("--lines", type=click.IntRange(1, 100_000), default=200, help="Number of most recent lines to show.")
@@ -191,3 +176,6 @@ def hosts_logs(inventory: Path, since: str, lines: int) -> None:
     """Show the logs of all hosts, merged in time order."""
     for line in _connect(inventory).logs(since, lines):
         click.echo(line)
+
+
+COMMANDS = (hosts_check, hosts_deploy, hosts_logs, hosts_package, hosts_restore, hosts_upgrade)

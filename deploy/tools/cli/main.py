@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import copy
 import importlib
 import json
 import os
@@ -27,7 +26,7 @@ from deploy.server.data_directory import DEMO_PREFIX
 from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.server.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
-from deploy.tools.cli import accounts
+from deploy.tools.cli import accounts, hosts
 from deploy.tools.cli.access_keys import access_key
 from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
@@ -45,7 +44,6 @@ from deploy.tools.cli.errors import (
 from deploy.tools.cli.export import export
 from deploy.tools.cli.fleet import fleet
 from deploy.tools.cli.history import history
-from deploy.tools.cli.hosts import hosts
 from deploy.tools.cli.import_command import import_database
 from deploy.tools.cli.key import key as key_commands
 from deploy.tools.cli.load import load
@@ -94,7 +92,7 @@ class _Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command, or None. Raise UsageError for the name of a subcommand, which click would not suggest."""
         if cmd_name not in self.commands and not ctx.resilient_parsing:
-            for group in (sandbox, cluster, fleet, service):
+            for group in (*_GROUPS, sandbox, cluster, fleet, service):
                 if cmd_name in group.commands:
                     ctx.fail(f"No such command '{cmd_name}'. Did you mean `boreal {group.name} {cmd_name}`?")
         return self.commands.get(cmd_name)
@@ -142,7 +140,6 @@ _http_port = click.option(
     help="Behave like PostgreSQL, like Aurora DSQL, or like DSQL with its refusals and limits [default: postgres].",
 )
 @click.option("--processes", type=int, metavar="N", help="Number of processes that serve clients [default: 1].")
-@click.option("--workers", type=int, hidden=True)
 @click.option("--kms-key", metavar="URI", help="Encrypt the data directory with this AWS KMS, Vault or file key.")
 @file_option("--config", "config_file", help="TOML configuration file.")
 def start(**given: Any) -> None:
@@ -386,13 +383,6 @@ def verify(
     sys.exit(0 if report.ok else 1)
 
 
-def _add_alias(group: click.Group, command: click.Command, name: str | None = None) -> None:
-    """Let a group accept a command under the name that release 0.1 gave it, without listing it in the help."""
-    alias = copy.copy(command)
-    alias.hidden = True
-    group.add_command(alias, name)
-
-
 _GROUPS = (
     click.Group(
         "data",
@@ -417,14 +407,7 @@ for _command in (
     stream,
 ):
     main.add_command(_command)
-for _name in ("check", "deploy", "logs", "package", "restore", "upgrade"):
-    fleet.add_command(hosts.commands[_name])
-for _each in accounts.COMMANDS:
+for _each in (*hosts.COMMANDS, *accounts.COMMANDS):
     fleet.add_command(_each)
 service.add_command(bill)
-for _command in (hosts, *(each for group in _GROUPS for each in group.commands.values())):
-    _add_alias(main, _command)
-for _command in (*sandbox.commands.values(), stop_command):
-    _add_alias(cluster, _command)
-_add_alias(main, stop_command, "drain")
 report_errors(main)

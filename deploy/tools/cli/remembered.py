@@ -16,7 +16,6 @@ from typing import Any
 import click
 import msgspec
 
-from deploy.server.config import resolve_aliases
 from deploy.tools.cli.errors import CommandError
 from journal.durable_files import replace_file
 
@@ -24,8 +23,7 @@ from journal.durable_files import replace_file
 def recall(flags: Mapping[str, Any], default_directory: str) -> dict[str, Any]:
     """Complete the current command's options, which are None if not given, and print a note of the added ones."""
     file = _file(Path(flags["data_directory"] or os.environ.get("BOREAL_DATA_DIRECTORY") or default_directory))
-    kept, given = _read(file), {name: value for name, value in flags.items() if value is not None}
-    flags = dict.fromkeys(flags) | resolve_aliases(given)
+    kept = _read(file)
     if flags["config_file"] and not (flags["data_directory"] and "regions" in kept):
         return dict(flags)  # the file may even name another directory
     missing = [name for name, value in flags.items() if value is None and f"BOREAL_{name.upper()}" not in os.environ]

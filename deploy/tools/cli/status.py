@@ -23,7 +23,7 @@ from deploy.tools.cli.errors import (
     errors_as_json,
 )
 from deploy.tools.cli.fleet import scrub_lines, show_fleet
-from deploy.tools.cli.hosts import hosts_status
+from deploy.tools.cli.hosts import show_status
 from deploy.tools.cli.options import become_account, directory_option, file_option, json_option, option, seconds_option
 from deploy.tools.cli.sandbox import cluster_status
 
@@ -65,7 +65,7 @@ def status(
     if cluster == "":
         raise click.UsageError("the cluster's name is empty; `boreal cluster list` shows the names")
     if inventory is not None:
-        click.get_current_context().invoke(hosts_status, inventory=inventory, as_json=as_json)
+        show_status(inventory, as_json)
     with errors_as_json(as_json, {"ready": False}):
         if url is None:
             data = discovery.fleet_directory(data) if cluster else data or discovery.running_directory()

@@ -52,6 +52,6 @@ def verify(cluster: LocalCluster) -> list[str]:
         if time.monotonic() > deadline:
             return [f"{SETTLE_SECONDS_MAX:g} s after the faults, not all replicas serve: {unsettled}"]
         time.sleep(0.5)
-    command = [sys.executable, "-m", "deploy.cli", "verify", "--cluster", "--tables", "--data"]
+    command = [sys.executable, "-m", "deploy.cli", "data", "verify", "--cluster", "--tables", "--data"]
     done = subprocess.run([*command, cluster.data(member)], capture_output=True, text=True, check=False)
     return [f"boreal data verify --cluster: {done.stdout}{done.stderr}"] if done.returncode else []

@@ -140,7 +140,7 @@ def test_missing_or_mismatched_files_are_rejected(directory: Path, tmp_path: Pat
 def test_the_commands(tmp_path: Path) -> None:
     def boreal(*arguments: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [sys.executable, "-m", "deploy.cli", "cert", *arguments],
+            [sys.executable, "-m", "deploy.cli", "auth", "cert", *arguments],
             capture_output=True,
             text=True,
             check=False,

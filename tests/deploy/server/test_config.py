@@ -7,7 +7,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import Config, ConfigError, load
 
 
@@ -23,28 +22,6 @@ def test_defaults_are_those_of_the_architecture() -> None:
     assert (config.ports.http_host, config.ports.http_port) == ("127.0.0.1", 8433)
     assert config.access.authentication == "trust-loopback"
     assert set(config.node.roles) == {"journal", "storage", "frontend"}
-
-
-@pytest.mark.parametrize(
-    ("alias", "name", "value"),
-    [
-        ("workers", "processes", 2),
-        ("copies_max", "forked_workers_max", 3),
-        ("copy_bytes_max", "forked_worker_bytes_max", 1 << 28),
-    ],
-)
-def test_aliases(file: Path, monkeypatch: pytest.MonkeyPatch, alias: str, name: str, value: int) -> None:
-    monkeypatch.setattr("journal.system.IS_LINUX", True)
-    file.write_text(f"{alias} = {value}")
-    configs = [
-        load(file, {}, {}),
-        load(None, {f"BOREAL_{alias.upper()}": str(value)}, {}),
-        load(None, {f"BOREAL_{name.upper()}": str(2 * value)}, {alias: value, name: None}),
-        load(None, {}, {name: value, alias: 2 * value}),
-    ]
-    if name != "processes":
-        configs.append(ServiceSettings(cluster_settings={alias: value}).cluster_config())
-    assert {config.by_name()[name] for config in configs} == {value}
 
 
 def test_later_sources_win(file: Path) -> None:

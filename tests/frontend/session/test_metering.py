@@ -346,7 +346,7 @@ def test_restart_and_command(server: Server, tmp_path: Path) -> None:
         assert value(connection, "SELECT pg_current_wal_lsn()") == position
 
     def usage(*arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "deploy.cli", "usage", "--port", str(server.port), *arguments]
+        command = [sys.executable, "-m", "deploy.cli", "data", "usage", "--port", str(server.port), *arguments]
         return subprocess.run(command, capture_output=True, text=True, check=False, cwd=server.checkout)
 
     prices = tmp_path / "prices.toml"

@@ -55,7 +55,7 @@ def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
         if request.param == "one node":
             started = [stack.enter_context(Server())]
         elif request.param == "local gateways":
-            started = [Server(workers="3")]
+            started = [Server(processes="3")]
             started[0].module = "tests.joint_leases"
             stack.enter_context(started[0])
         else:

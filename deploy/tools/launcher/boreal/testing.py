@@ -189,7 +189,7 @@ class Node:
 
     def _create_branch(self) -> str:
         """Create the data directory from the source, and return its KMS key or ""."""
-        command = [*_COMMAND, "branch", str(self.data_directory), "--from", str(self._source), "--json"]
+        command = [*_COMMAND, "data", "branch", str(self.data_directory), "--from", str(self._source), "--json"]
         command += ["--kms-key", str(self._settings.get("kms_key", ""))]
         try:
             output = subprocess.check_output(
@@ -204,7 +204,7 @@ class Node:
         environment = dict(word.split("=", 1) for word in shlex.split(file.read_text()) if word != "export")
         token = ""
         if "AWS_ACCESS_KEY_ID" in environment:
-            command = [*_COMMAND, "token", "--iam", "--role", "admin", "--expires", "7d"]
+            command = [*_COMMAND, "auth", "token", "--iam", "--role", "admin", "--expires", "7d"]
             token = subprocess.check_output(command, env={**_environment({}), **environment}, text=True).strip()
         return replace(database, user="admin", password=token, environment=environment)
 

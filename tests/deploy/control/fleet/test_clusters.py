@@ -359,13 +359,15 @@ def test_calls_on_different_hosts_are_serializable(fleet: Fleet) -> None:
 
 def test_keys_and_policies_reach_every_host(fleet: Fleet) -> None:
     first, second = fleet.pair()
-    key_id = json.loads(boreal("access-key", "create", "app", "--json", "--data", fleet.data(2)).split("\n")[0])["id"]
+    key_id = json.loads(
+        boreal("auth", "access-key", "create", "app", "--json", "--data", fleet.data(2)).split("\n")[0]
+    )["id"]
     until(lambda: fleet.services[1].keys.find(key_id))
     key = fleet.services[1].keys.find(key_id)
     assert key is not None
     fleet.connect(1, second, key=key).close()
     assert key.secret not in boreal("sql", "--data", fleet.data(0) / "clusters/system/data", "-c", "TABLE records")
-    boreal("access-key", "revoke", key_id, "--data", fleet.data(0))
+    boreal("auth", "access-key", "revoke", key_id, "--data", fleet.data(0))
     with pytest.raises(psycopg.OperationalError, match="access denied"):
         fleet.connect(1, second, key=key)
     deny = {"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnectAdmin", "Resource": "*"}

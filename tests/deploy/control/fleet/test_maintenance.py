@@ -52,8 +52,10 @@ def test_backups_continue_from_another_region(tmp_path: Path, monkeypatch: pytes
                 if number == 0:
                     assert outcome(fleet.data(0) / "clusters/system", "backup")["error"] == ""
                     fleet.destroy(0)
-        boreal("restore", f"s3://backups/a/fleet/{pair[0]['identifier']}", "--data", tmp_path / "restored")
-        assert json.loads(boreal("verify", "--json", "--data", tmp_path / "restored"))["view_position"] >= position
+        boreal("data", "restore", f"s3://backups/a/fleet/{pair[0]['identifier']}", "--data", tmp_path / "restored")
+        assert (
+            json.loads(boreal("data", "verify", "--json", "--data", tmp_path / "restored"))["view_position"] >= position
+        )
 
 
 def test_verification_yields_and_finds_damage(tmp_path: Path) -> None:

@@ -58,13 +58,13 @@ def back_up(kept: Path, target: Path) -> None:
     config = (CHECKOUT / "docs/guides/backups.md").read_text().split("# alone.toml, in the copy")[1].split("```")[0]
     config = config.replace("node-1", name).replace("7501", str(free_ports(1)[0]))
     (file := kept / "alone.toml").write_text(re.sub('= "(?=data|peer)', f'= "{kept}/', config))
-    boreal("member", "recover", "--yes", "--config", file)
+    boreal("node", "member", "recover", "--yes", "--config", file)
     command = [sys.executable, "-m", "deploy.cli", "start", "--config", str(file)]
     with subprocess.Popen(command, env=foreign_environment(), stdout=subprocess.PIPE) as node:
         try:
             assert node.stdout is not None
             assert node.stdout.readline()
-            boreal("backup", target, "--data", kept / "data")
+            boreal("data", "backup", target, "--data", kept / "data")
         finally:
             node.terminate()
 
@@ -136,7 +136,7 @@ def test_the_only_copy_of_lost_commits_is_reported_and_kept(tmp_path: Path, is_c
         take_image(fleet, B)
         fleet.start(B)
         fill(fleet, cluster)
-        boreal("access-key", "revoke", key.id, "--data", fleet.data(A))
+        boreal("auth", "access-key", "revoke", key.id, "--data", fleet.data(A))
         fleet.client().tag_resource(resourceArn=cluster["arn"], tags={"first": ""})
         fleet.sleep()
         fleet.stop(A)

@@ -19,7 +19,7 @@ TABLE = "CREATE TABLE t (id serial PRIMARY KEY, n int); INSERT INTO t (n) SELECT
 def test_a_node_moves_into_a_service(tmp_path: Path) -> None:
     with Server() as node, node.connect(autocommit=True) as connection:
         connection.execute(TABLE)
-        boreal("backup", tmp_path / "backup", "--data", node.data)
+        boreal("data", "backup", tmp_path / "backup", "--data", node.data)
     with Service(tmp_path) as service:
         restore = ("service", "restore-cluster", tmp_path / "backup", "--data", service.directory)
         request = Request(service.key.id, (OHIO,), WEST)
@@ -37,14 +37,14 @@ def test_a_node_moves_into_a_service(tmp_path: Path) -> None:
 def test_a_cluster_with_storage_nodes_becomes_a_multi_region_cluster(tmp_path: Path) -> None:
     with ScaleOut() as old, old.gateways[0].connect(autocommit=True) as connection:
         connection.execute(TABLE)
-        boreal("backup", tmp_path / "old", "--data", old.members[0].data)
+        boreal("data", "backup", tmp_path / "old", "--data", old.members[0].data)
     with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=1) as fleet:
         restore = ("service", "restore-cluster", tmp_path / "old", "--data", fleet.data(0))
         assert "needs hosts in 3 zones" in boreal(*restore, status=1)
         assert "witness region" in boreal(*restore, "--peer-region", OHIO, status=1)
         identifier = boreal(*restore, "--peer-region", OHIO, "--witness-region", WEST).strip()
         fleet.run(0, fleet.client().get_cluster(identifier=identifier), "INSERT INTO t (n) VALUES (0)")
-        boreal("backup", tmp_path / "new", "--data", fleet.data(0) / "clusters" / identifier / "data")
+        boreal("data", "backup", tmp_path / "new", "--data", fleet.data(0) / "clusters" / identifier / "data")
         boreal(*restore[:2], tmp_path / "new", *restore[3:], "--peer-region", OHIO, "--peer-region", WEST)
         fleet.destroy(0)
         ohio = fleet.client(OHIO)
@@ -60,7 +60,13 @@ def test_the_survivor_of_a_lost_cluster_is_restored(tmp_path: Path) -> None:
         fleet.run(0, cluster, "CREATE TABLE t AS SELECT 7")
         fleet.sleep()
         fleet.kill(1, 2)
-        boreal("backup", tmp_path / "survivor", "--data", fleet.data(0) / "clusters" / cluster["identifier"] / "data")
+        boreal(
+            "data",
+            "backup",
+            tmp_path / "survivor",
+            "--data",
+            fleet.data(0) / "clusters" / cluster["identifier"] / "data",
+        )
         identifier = boreal("service", "restore-cluster", tmp_path / "survivor", "--data", elsewhere.directory).strip()
         with elsewhere.connect(elsewhere.client().get_cluster(identifier=identifier)) as connection:
             assert connection.execute("TABLE t").fetchall() == [(7,)]

@@ -102,7 +102,7 @@ def test_the_api_refuses_a_revoked_key_that_its_host_still_has(tmp_path: Path) -
         until(lambda: fleet.services[1].keys.find(key.id))
         closing.callback(os.close, directory := os.open(fleet.data(1), os.O_RDONLY))
         fcntl.flock(directory, fcntl.LOCK_EX)  # the host cannot replace its file of keys
-        boreal("access-key", "revoke", key.id, "--data", fleet.data(0))
+        boreal("auth", "access-key", "revoke", key.id, "--data", fleet.data(0))
         dsql = fleet.client(EAST, 1, key=key)
         refused("UnrecognizedClientException", "", dsql.list_clusters)
         refused("UnrecognizedClientException", "", dsql.create_cluster, multiRegionProperties={"witnessRegion": WEST})
@@ -117,7 +117,7 @@ def test_a_host_whose_write_of_the_keys_hangs_takes_no_clients(tmp_path: Path) -
         fleet.run(1, cluster, "SELECT")
         closing.callback(os.close, directory := os.open(fleet.data(1), os.O_RDONLY))
         fcntl.flock(directory, fcntl.LOCK_EX)
-        boreal("access-key", "revoke", key.id, "--data", fleet.data(0))
+        boreal("auth", "access-key", "revoke", key.id, "--data", fleet.data(0))
         until(lambda: fleet.status().problems)
         with pytest.raises(psycopg.OperationalError):
             fleet.connect(1, cluster, key=key).close()

@@ -12,13 +12,16 @@ import pytest
 
 from deploy.control.fleet.admission import removal
 from deploy.control.fleet.host_keys import LINK, HostKey
+from deploy.control.fleet.identity import check_host_key
 from deploy.control.fleet.state import ADMISSIONS, Admission, Changes, Host, State
 from deploy.control.fleet.trust import Trust
 from deploy.control.service.fleet_keys import FleetKeys
 from deploy.server.certificates import following_peer_contexts
+from deploy.server.config import ConfigError
 from journal.durable_files import replace_file
 
 KEYS = FleetKeys.parse("00" * 32)
+RECORD = Host(name="a", region="", zone="", address="", port=0)
 Contexts = tuple[ssl.SSLContext, ssl.SSLContext]
 
 
@@ -55,7 +58,7 @@ def accepted(tmp_path: Path, state: State) -> Callable[..., list[bool]]:
         found = []
         for key in keys:
             key.write(other)
-            found.append(accepts(trust.contexts, key.contexts(other, shared=KEYS)))
+            found.append(accepts(trust.contexts, key.contexts(other)))
         return found
 
     return check
@@ -75,11 +78,25 @@ def test_a_removal_also_ends_the_certificates_that_the_fleet_has_not_recorded(
     assert accepted(removal(state, "a"), *hosts) == [False, True, False, False]
 
 
-def test_the_fleet_key_admits_only_hosts_of_an_earlier_release(accepted: Callable[..., list[bool]]) -> None:
-    known, impostor, retired = (HostKey.for_upgrade(name, KEYS) for name in "aab")
-    record = Host(name="a", region="", zone="", address="", port=0)
-    assert accepted({("host", "a"): record}, retired, known) == [False, True]
+def test_a_recorded_certificate_needs_no_known_issuer(accepted: Callable[..., list[bool]]) -> None:
+    """Release 0.2.0 gave upgraded hosts certificates from a CA that no host accepts any more."""
+    issuer = HostKey("issuer")
+    known, impostor, retired = hosts = [HostKey(name) for name in "aab"]
+    for each in hosts:
+        each.certificate = issuer.admit(each.certificate)
+    assert accepted({("host", "a"): RECORD}, known) == [False]
     assert accepted(admission(known), known, impostor, retired) == [True, False, False]
+
+
+def test_a_directory_without_a_host_key_is_told_what_to_do(state: State, tmp_path: Path) -> None:
+    def advice_after(changes: Changes) -> str:
+        asyncio.run(state.apply(state.encode(state.version + 1, changes)))
+        with pytest.raises(ConfigError, match=r"has no host\.key") as refusal:
+            check_host_key(tmp_path / "without", "a", state)
+        return refusal.value.next_step
+
+    assert "release 0.2.0 first" in advice_after({("host", "a"): RECORD})
+    assert "boreal fleet join" in advice_after(admission(HostKey("a")))
 
 
 def test_a_node_accepts_its_journal_on_the_hosts_in_its_file(tmp_path: Path) -> None:

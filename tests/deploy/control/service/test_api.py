@@ -413,13 +413,13 @@ def test_commands_follow_the_exported_variables(
         ("service", "get-cluster-policy", name, "put-cluster-policy"),
         ("service", "put-cluster-policy", name, "lockout", "--allow-lockout"),
         ("service", "put-cluster-policy", name, "misspelled", "connect.md"),
-        ("token", "--role", "admin", "add --iam"),
-        ("access-key", "create", "app", "--action", "dsql:DbConect", "did you mean dsql:DbConnect?"),
-        ("access-key", "create", "app", "--data", "nonesuch", "there is no directory nonesuch"),
+        ("auth", "token", "--role", "admin", "add --iam"),
+        ("auth", "access-key", "create", "app", "--action", "dsql:DbConect", "did you mean dsql:DbConnect?"),
+        ("auth", "access-key", "create", "app", "--data", "nonesuch", "there is no directory nonesuch"),
     ]:
         assert advice in run(*words, status=1)
     with service.connect(cluster) as admin:
-        export(run("access-key", "create", "app", "--action", "dsql:DbConnect", "--env"))
+        export(run("auth", "access-key", "create", "app", "--action", "dsql:DbConnect", "--env"))
         assert "AWS IAM GRANT" in run("service", "sql", name, "-U", "app", "-c", "SELECT", status=1)
         admin.execute("AWS IAM GRANT app TO 'arn:aws:iam::000000000000:user/app'")
     export(run("service", "env", name, "-U", "app"))

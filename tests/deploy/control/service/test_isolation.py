@@ -99,7 +99,7 @@ def test_a_confined_restore_needs_only_keys_of_its_own(tmp_path: Path) -> None:
 @as_root
 def test_a_branch_by_root_reads_only_what_the_account_may_read(tmp_path: Path) -> None:
     def run_branch(name: str) -> int:
-        command = [sys.executable, "-m", "deploy.cli", "branch", str(tmp_path / name), "--from", str(data)]
+        command = [sys.executable, "-m", "deploy.cli", "data", "branch", str(tmp_path / name), "--from", str(data)]
         return subprocess.run(command, check=False).returncode
 
     def answer(listening: socket.socket, body: bytes) -> None:

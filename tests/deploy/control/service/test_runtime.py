@@ -348,9 +348,9 @@ def test_statement_statistics_and_usage_outlast_sleep(service: Service) -> None:
         connection.execute("CREATE TABLE t AS SELECT generate_series(1, 100)")
     assert "counted" in str(before)
     wait_until_asleep(service, cluster)
-    total = json.loads(run_command("usage", "--data", service.data, "--json"))
+    total = json.loads(run_command("data", "usage", "--data", service.data, "--json"))
     assert cluster not in service.awake()
-    own = json.loads(run_command("usage", "--data", data_of(service, cluster), "--by", "role", "--json"))
+    own = json.loads(run_command("data", "usage", "--data", data_of(service, cluster), "--by", "role", "--json"))
     [row] = [each for each in total["clusters"] if each["cluster"] == cluster]
     for kind in ("compute_dpu", "read_dpu", "write_dpu", "total_dpu"):
         assert row[kind] == pytest.approx(own["work"][0][kind], abs=1e-6)
@@ -367,7 +367,7 @@ def test_local_commands_wake_a_cluster(service: Service, tmp_path: Path) -> None
     wait_until_asleep(service, cluster)
     with ThreadPoolExecutor() as pool:
         writes = pool.map(service.query, [cluster] * 3, ["INSERT INTO t VALUES (2)"] * 3)
-        assert "the backup ends at" in run_command("backup", tmp_path / "backup", "--data", data, "--base")
+        assert "the backup ends at" in run_command("data", "backup", tmp_path / "backup", "--data", data, "--base")
         assert len(list(writes)) == 3
     with keep_awake(data):
         count = service.sleep_count(cluster)

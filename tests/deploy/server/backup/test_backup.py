@@ -302,9 +302,9 @@ def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
     key, target = make_key(tmp_path / "key"), tmp_path / "backup"
     with Server(tmp_path / "node") as server, server.connect() as connection:
         connection.execute("CREATE TABLE t AS SELECT 'first secret' AS note")
-        assert run_boreal("backup", target, "--data", server.data, "--encrypt-to", key).returncode == 0
+        assert run_boreal("data", "backup", target, "--data", server.data, "--encrypt-to", key).returncode == 0
         connection.execute("INSERT INTO t VALUES ('second secret')")
-        assert run_boreal("backup", target, "--data", server.data, "--base").returncode == 0
+        assert run_boreal("data", "backup", target, "--data", server.data, "--base").returncode == 0
         with pytest.raises(BackupError, match=f"is encrypted to {key}"):
             BackupWriter(EncryptingTarget(DirectoryTarget(target), [make_key(tmp_path / "other")]), server.data)
     files = [path for path in target.rglob("*") if path.is_file()]
@@ -315,7 +315,10 @@ def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
         target / base.manifest,
         *target.glob("checks/*"),
     }
-    assert run_boreal("restore", target, "--data", tmp_path / "restored", "--key", tmp_path / "key").returncode == 0
+    assert (
+        run_boreal("data", "restore", target, "--data", tmp_path / "restored", "--key", tmp_path / "key").returncode
+        == 0
+    )
     for directory in (target, server.data, tmp_path / "restored"):
         paths = [path for path in (directory, *directory.rglob("*")) if path.name != "backup.json"]
         assert [path for path in paths if path.stat().st_mode & 0o077] == []
@@ -330,7 +333,7 @@ def test_targets_from_before_recipients_were_recorded(history: History, copied: 
     with pytest.raises(BackupError, match="give them once with --encrypt-to"):
         BackupWriter(opened(target), history.data)
     shutil.copytree(target / EVENTS, copied / EVENTS, dirs_exist_ok=True)
-    assert "are not encrypted" in run_boreal("backup", "list", copied).stdout
+    assert "are not encrypted" in run_boreal("data", "backup", "list", copied).stdout
 
 
 def test_a_running_backup_notices_that_the_target_is_encrypted_now(history: History, tmp_path: Path) -> None:
@@ -542,7 +545,18 @@ def test_a_real_object_store(tmp_path: Path) -> None:
     with bucket() as environment, Server(tmp_path / "node") as server:
         command = [sys.executable, "-m", "deploy.cli"]
         follow = subprocess.Popen(
-            [*command, "backup", "s3://backups/main", "--data", server.data, "--follow", "--every", "0.2", "--base"],
+            [
+                *command,
+                "data",
+                "backup",
+                "s3://backups/main",
+                "--data",
+                server.data,
+                "--follow",
+                "--every",
+                "0.2",
+                "--base",
+            ],
             env={**foreign_environment(), **environment},
             stdout=subprocess.PIPE,
         )
@@ -566,7 +580,7 @@ def test_a_real_object_store(tmp_path: Path) -> None:
         server.kill()
         shutil.rmtree(server.data)
         done = subprocess.run(
-            [*command, "restore", "s3://backups/main", "--data", server.data, "--at", str(restore_time)],
+            [*command, "data", "restore", "s3://backups/main", "--data", server.data, "--at", str(restore_time)],
             env={**foreign_environment(), **environment},
             capture_output=True,
             text=True,

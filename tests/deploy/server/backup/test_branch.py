@@ -127,7 +127,7 @@ def test_erasure_names_the_branches_that_exist(source: Server, tmp_path: Path) -
     for name in "kept", "deleted":
         branch(source.data, tmp_path / name)
     shutil.rmtree(tmp_path / "deleted")
-    output = CliRunner().invoke(main, f"history erase --data {source.data} --before now --timeout 0 --yes").output
+    output = CliRunner().invoke(main, f"data history erase --data {source.data} --before now --timeout 0 --yes").output
     assert f"{tmp_path}/kept/data: may hold old values" in output
     assert f"{tmp_path}/deleted" not in output
 
@@ -206,8 +206,8 @@ def test_a_branch_has_all_or_nothing_of_a_large_transaction(source: Server, tmp_
 def test_a_branch_without_commits_can_be_backed_up(source: Server, tmp_path: Path) -> None:
     branch(source.data, tmp_path)
     with Server(tmp_path) as node:
-        boreal("backup", tmp_path / "backup", "--data", node.data)
-    boreal("restore", tmp_path / "backup", "--data", tmp_path / "restored/data")
+        boreal("data", "backup", tmp_path / "backup", "--data", node.data)
+    boreal("data", "restore", tmp_path / "backup", "--data", tmp_path / "restored/data")
     with Server(tmp_path / "restored") as node:
         assert run(node.dsn, "TABLE t") == [(1, "old")]
 
@@ -253,7 +253,7 @@ def test_a_branch_of_a_follower_founds_a_cluster(tmp_path: Path) -> None:
         old.stop()
         new.stop()
     for name in "n1", "n2":
-        boreal("verify", "--data", new.data(name))
+        boreal("data", "verify", "--data", new.data(name))
 
 
 @pytest.mark.release
@@ -272,8 +272,8 @@ def test_revoking_the_key_stops_a_branch(tmp_path: Path) -> None:
     settings = {"kms_key": key_file(tmp_path / "key"), "kms_check_seconds": "0.2", "kms_grace_seconds": "1"}
     with mounted_disk(tmp_path) as disk, Server(disk.path / "source", **settings) as source:
         run(source.dsn, "CREATE TABLE t AS SELECT 'Zq8-confidential' AS v")
-        assert "were copied" in boreal("branch", disk.path / "data", "--from", source.data)
-        assert f"branch {disk.path}/data was not changed" in boreal("key", "rotate", "--data", source.data)
+        assert "were copied" in boreal("data", "branch", disk.path / "data", "--from", source.data)
+        assert f"branch {disk.path}/data was not changed" in boreal("auth", "key", "rotate", "--data", source.data)
         with Server(disk.path, **settings) as node:
             assert run(node.dsn, "TABLE t") == [("Zq8-confidential",)]
             assert not disk.readable(["Zq8-confidential"])

@@ -448,21 +448,21 @@ def test_a_members_archive_is_uploaded_by_its_storage_nodes_and_restored(tmp_pat
 
         os.kill(silent_node.pid, signal.SIGSTOP)
         began_ns = time.time_ns()
-        done = boreal("backup", archive, "--base", "--data", member.data)
+        done = boreal("data", "backup", archive, "--base", "--data", member.data)
         assert (done.returncode, "took a base snapshot" in done.stderr) == (0, True), done.stderr
         assert "through this member" not in done.stderr + member.log.read_text()
         assert sum(uploads()) - sum(before) >= 8
         assert uploads()[0] == before[0]
         os.kill(silent_node.pid, signal.SIGCONT)
 
-        done = boreal("backup", tmp_path / "private", "--data", member.data)
+        done = boreal("data", "backup", tmp_path / "private", "--data", member.data)
         assert "through this member" in done.stderr
         assert f"its archive, {archive}, is not the target of this backup" in done.stderr
         assert cluster.stop() == 0
     assert int(verify(target, silent).bases[-1].folder.partition("/")[2]) > began_ns
 
     single = Server(tmp_path / "single")
-    assert boreal("restore", archive, "--key", key, "--recent", "--data", single.data).returncode == 0
+    assert boreal("data", "restore", archive, "--key", key, "--recent", "--data", single.data).returncode == 0
     with single:
         assert totals(single) == expected
     copy = ScaleOut(tmp_path / "copy", cluster="copy")
@@ -507,7 +507,7 @@ def test_a_running_node_replaces_the_replica_that_a_base_snapshot_finds_damaged(
         return bool(ranges) and all(len(each.replicas) == 2 for each in ranges)
 
     def back_up() -> None:
-        done = boreal("backup", archive, "--base", "--data", cluster.members[0].data)
+        done = boreal("data", "backup", archive, "--base", "--data", cluster.members[0].data)
         assert "took a base snapshot" in done.stderr
         assert "through this member" not in done.stderr
 
@@ -525,6 +525,6 @@ def test_a_running_node_replaces_the_replica_that_a_base_snapshot_finds_damaged(
         until(lambda: "built a replica" in chosen.log.read_text().partition("Corruption")[2])
     verify(opened(archive), silent)
     single = Server(tmp_path / "single")
-    assert boreal("restore", archive, "--recent", "--data", single.data).returncode == 0
+    assert boreal("data", "restore", archive, "--recent", "--data", single.data).returncode == 0
     with single:
         assert totals(single) == expected

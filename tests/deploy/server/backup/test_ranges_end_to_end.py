@@ -135,7 +135,7 @@ def lost(tmp_path_factory: pytest.TempPathFactory) -> Lost:
             report = verify_cluster(member, None, checks_tables=False)
             assert report.ok, report.to_text()
             until(lambda: JournalReader(member).first_position() > 1)
-            done = boreal("backup", backup, "--data", member, "--encrypt-to", public)
+            done = boreal("data", "backup", backup, "--data", member, "--encrypt-to", public)
             assert "took a base snapshot" in done.stderr, done.stderr
             taker = BackupWriter(EncryptingTarget(DirectoryTarget(backup)), member)
             taker.take_base(lambda: (time.sleep(0.3), taker.advance()))
@@ -146,7 +146,9 @@ def lost(tmp_path_factory: pytest.TempPathFactory) -> Lost:
         cluster.join("n4", vote=False, seconds_max=SECONDS_MAX)
         found = Lost(backup, key, query(dsn))
         taker.advance_to_now()
-        done = boreal("verify", "--cluster", "--data", member, "--backup", backup, "--key", key, "--tables", "--json")
+        done = boreal(
+            "data", "verify", "--cluster", "--data", member, "--backup", backup, "--key", key, "--tables", "--json"
+        )
         assert done.returncode == 0, done.stdout
         assert json.loads(done.stdout)["rows"] == found.expected[1]  # type: ignore[index]
     assert verify_directory(member).ok
@@ -177,7 +179,7 @@ def restore_cluster(lost: Lost, cluster: LocalCluster, storage_nodes: tuple[str,
 
 def test_restore_into_a_single_node(lost: Lost, tmp_path: Path) -> None:
     server = Server(tmp_path)
-    done = boreal("restore", lost.backup, "--key", lost.key, "--data", server.data)
+    done = boreal("data", "restore", lost.backup, "--key", lost.key, "--data", server.data)
     assert done.returncode == 0, done.stderr
     with server:
         assert query(server.dsn) == lost.expected
@@ -231,7 +233,7 @@ def test_restore_into_storage_nodes_and_repair_a_flipped_row(lost: Lost, tmp_pat
         assert query(dsn, "INSERT INTO item VALUES (-1) RETURNING id") == (-1,)
         until(lambda: has_two_replicas(member))
         assert len(fetch_range_locations(member).ranges) == sum(counts)
-        assert boreal("backup", tmp_path / "new", "--data", member).returncode == 0
+        assert boreal("data", "backup", tmp_path / "new", "--data", member).returncode == 0
 
         cluster.kill("s1")
         wrong = flip_a_row(cluster.data("s1"))
@@ -240,7 +242,7 @@ def test_restore_into_storage_nodes_and_repair_a_flipped_row(lost: Lost, tmp_pat
         row = "the row (id)=(1501) of public.item in database postgres"
         (problem,) = verify_cluster(member, None, checks_tables=False).problems
         assert problem.endswith(f"s1 and s2 disagree on {row}")
-        done = boreal("verify", "--cluster", "--data", member, "--backup", tmp_path / "new")
+        done = boreal("data", "verify", "--cluster", "--data", member, "--backup", tmp_path / "new")
         assert done.returncode == 1
         assert f"on s1: {row} differs from a replay of the backup" in done.stdout
         assert "on s2:" not in done.stdout

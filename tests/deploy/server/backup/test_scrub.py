@@ -211,7 +211,7 @@ def test_the_next_backup_repairs_what_a_scrub_has_found(server: Server, path: Pa
 @pytest.mark.slow
 def test_the_command_reads_its_backup_in_full_when_that_is_due(server: Server, path: Path) -> None:
     _flip(path / read_backup(opened(path)).segments[0].name)
-    assert run_boreal("backup", path, "--data", server.data).returncode == 0
+    assert run_boreal("data", "backup", path, "--data", server.data).returncode == 0
     assert spans(verify(opened(path), silent))[0].first == 1
     assert (record := read_record(server.data))
     assert record.read_at
@@ -273,7 +273,19 @@ def test_any_member_repairs_the_archive(tmp_path: Path) -> None:
 @pytest.mark.release
 def test_a_continuous_backup_scrubs_its_target(server: Server, path: Path) -> None:
     _flip(path / (damaged := read_backup(opened(path)).segments[0].name))
-    words = [sys.executable, "-m", "deploy.cli", "backup", path, "--data", server.data, "--follow", "--every", "0.2"]
+    words = [
+        sys.executable,
+        "-m",
+        "deploy.cli",
+        "data",
+        "backup",
+        path,
+        "--data",
+        server.data,
+        "--follow",
+        "--every",
+        "0.2",
+    ]
     with subprocess.Popen(words) as follow:
         try:
             until(lambda: not (path / damaged).exists())

@@ -208,7 +208,7 @@ def test_old_objects_expire_although_little_is_written(tmp_path: Path) -> None:
 @pytest.mark.release
 def test_the_leases_of_an_idle_node_are_not_uploaded_one_by_one(tmp_path: Path) -> None:
     target = opened(tmp_path / "archive")
-    with Server(tmp_path / "node", archive=str(target), workers="3") as server:
+    with Server(tmp_path / "node", archive=str(target), processes="3") as server:
         position = commit(server, "CREATE TABLE t (n integer)")
         until(lambda: target.items(EVENTS) and read_backup(target).segments[-1].last >= position)
         before = target.items(EVENTS)
@@ -241,7 +241,7 @@ def test_a_large_transaction_over_a_slow_link(tmp_path: Path, byte_count: int, l
         pytest.MonkeyPatch.context() as monkeypatch,
     ):
         target = use(direct, monkeypatch)
-        server = Server(tmp_path / "node", archive=ADDRESS, memory_bytes=str(memory_bytes), workers="1")
+        server = Server(tmp_path / "node", archive=ADDRESS, memory_bytes=str(memory_bytes), processes="1")
         server.environment |= variables
         with server:
             commit(server, "CREATE TABLE t (n integer)")

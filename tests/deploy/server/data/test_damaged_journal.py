@@ -141,7 +141,7 @@ def test_lost_history_stops_no_backup(written: Path, tmp_path: Path, kind: str, 
             until(lambda: (status := boreal_status(node)).get("archive_position") == status["position"])
         else:
             assert boreal("data", "scrub", "journal", "--data", node.data, status=1)["problems"]
-            assert run_boreal("backup", backup, "--data", node.data).returncode == 0
+            assert run_boreal("data", "backup", backup, "--data", node.data).returncode == 0
     assert [span.first == 1 for span in spans(read_backup(opened(backup)))] == [True, False]
     restored(backup, tmp_path / "restored" / "data")
     with Server(tmp_path / "restored") as other:

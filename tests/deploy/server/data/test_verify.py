@@ -43,7 +43,7 @@ def old(tmp_path: Path) -> Server:
 
 
 def test_duplicates_of_an_earlier_build_are_named(old: Server) -> None:
-    command = [sys.executable, "-m", "deploy.cli", "verify", "--data", str(old.data)]
+    command = [sys.executable, "-m", "deploy.cli", "data", "verify", "--data", str(old.data)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT, env=foreign_environment())
     assert done.returncode == 1
     assert {line for line in done.stdout.splitlines() if ": public." in line} == {
@@ -83,7 +83,19 @@ def test_the_documented_repair_works(old: Server) -> None:
 def test_a_witness_needs_no_base_snapshot(tmp_path: Path) -> None:
     with Server(tmp_path / "node", conflict_window_seconds="1") as node, node.connect() as connection:
         connection.execute("CREATE TABLE t (id int)")
-        erase = [sys.executable, "-m", "deploy.cli", "history", "erase", "-y", "--before", "now", "--data", node.data]
+        erase = [
+            sys.executable,
+            "-m",
+            "deploy.cli",
+            "data",
+            "history",
+            "erase",
+            "-y",
+            "--before",
+            "now",
+            "--data",
+            node.data,
+        ]
         subprocess.run(erase, check=True, cwd=ROOT, env=foreign_environment())
         connection.execute("INSERT INTO t VALUES (1)")
     full = verify_directory(node.data)

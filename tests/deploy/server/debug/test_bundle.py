@@ -38,7 +38,7 @@ LOST = "SELECT * FROM t WHERE a = 'mellon'"
 def bundle(server: Server, *options: str) -> dict[str, str]:
     """Create a bundle with the CLI, as a user would for support. Return its contents by file name."""
     done = subprocess.run(
-        [sys.executable, "-m", "deploy.cli", "debug", "bundle", "-o", "-", "--data", server.data, *options],
+        [sys.executable, "-m", "deploy.cli", "node", "debug", "bundle", "-o", "-", "--data", server.data, *options],
         capture_output=True,
         check=False,
         env=foreign_environment(),
@@ -239,7 +239,7 @@ def test_log_is_read_from_journald(monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
 def test_bundle_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     """The command also works if no node has ever used the data directory."""
     file = tmp_path / "bundle.tar.gz"
-    command = [sys.executable, "-m", "deploy.cli", "debug", "bundle", "-o", file, "--data", tmp_path / "none"]
+    command = [sys.executable, "-m", "deploy.cli", "node", "debug", "bundle", "-o", file, "--data", tmp_path / "none"]
     done = subprocess.run(command, capture_output=True, text=True, check=True, env=foreign_environment())
     assert done.stdout == f"written: {file}, {file.stat().st_size:,} bytes\n"
     assert os.stat(file).st_mode & 0o777 == 0o600

@@ -86,7 +86,7 @@ def test_marked_values_on_the_disk(disk: Disk, node: Server, tmp_path: Path, is_
         )
         connection.execute("FETCH 1 FROM c")
         assert disk.readable(MARKS) == (set() if is_encrypted else set(MARKS))  # while the spill files exist
-    boreal("backup", disk.path / "backup", "--data", node.data, "--base")
+    boreal("data", "backup", disk.path / "backup", "--data", node.data, "--base")
     backed_up = b"".join(path.read_bytes() for path in (disk.path / "backup").rglob("*") if path.is_file())
     assert (ROW.encode() in backed_up) != is_encrypted
     if not is_encrypted:
@@ -94,12 +94,12 @@ def test_marked_values_on_the_disk(disk: Disk, node: Server, tmp_path: Path, is_
     assert node.process is not None
     assert int(Path(f"/proc/{node.process.pid}/coredump_filter").read_text(), 16) == 0
     assert node.stop() == 0
-    boreal("key", "lock", "--data", node.data)
+    boreal("auth", "key", "lock", "--data", node.data)
     assert _is_locked(node.data)
     assert node.verify()["ok"]
     assert "kms_key: must be set" in boreal("start", "--data", node.data, status=1)
     node.directory = disk.path / "restored"
-    boreal("restore", disk.path / "backup", "--data", node.data, "--kms-key", uri)
+    boreal("data", "restore", disk.path / "backup", "--data", node.data, "--kms-key", uri)
     node.start()
     assert _rows(node) == [(KEY, INDEXED, ROW)]
     assert node.stop() == 0
@@ -118,14 +118,14 @@ def test_life_of_a_key(
         node.settings |= {"kms_key": kms.uri, "kms_check_seconds": "0.5"}
         node.start()
         _fill(node)
-        boreal("backup", backup, "--data", node.data)
+        boreal("data", "backup", backup, "--data", node.data)
 
         uri, retire_old = kms.rotate()
-        boreal("key", "rotate", "--data", node.data, "--kms-key", uri)
+        boreal("auth", "key", "rotate", "--data", node.data, "--kms-key", uri)
         assert (f"--kms-key {uri}" in _problems(node)) == (uri != node.settings["kms_key"])
-        boreal("key", "rotate-backup", backup, "--kms-key", uri)
+        boreal("auth", "key", "rotate-backup", backup, "--kms-key", uri)
         retire_old()
-        boreal("backup", backup, "--data", node.data)
+        boreal("data", "backup", backup, "--data", node.data)
         node.settings["kms_key"] = uri
 
         with kms.silent():
@@ -140,10 +140,10 @@ def test_life_of_a_key(
         assert _is_locked(node.data)
         assert "in use" not in node.log.read_text()
         assert "was refused" in boreal("start", "--data", node.data, "--kms-key", uri, status=fscrypt.EXIT_KEY)
-        assert "was refused" in boreal("restore", backup, "--data", tmp_path / "restored", status=1)
+        assert "was refused" in boreal("data", "restore", backup, "--data", tmp_path / "restored", status=1)
 
         kms.allow(uri, True)
-        assert "verified" in boreal("backup", "verify", backup)
+        assert "verified" in boreal("data", "backup", "verify", backup)
         node.settings["kms_grace_seconds"] = "0"
         node.settings["kms_check_seconds"] = "3"
         node.start()
@@ -180,12 +180,12 @@ def test_existing_directory_is_encrypted(node: Server, disk: Disk, tmp_path: Pat
     uri = key_file(tmp_path / "key")
     with pytest.raises(EncryptionError, match="not encrypted"):
         directory.unlock(node.data, uri)
-    assert "in use" in boreal("key", "encrypt", "--data", node.data, "--kms-key", uri, status=1)
+    assert "in use" in boreal("auth", "key", "encrypt", "--data", node.data, "--kms-key", uri, status=1)
     assert node.stop() == 0
     with pytest.raises(EncryptionError, match="refused"):
         directory.encrypt_existing(node.data, f"{uri}.missing")
     node.data.with_suffix(".encrypting").mkdir()  # as after a crash
-    boreal("key", "encrypt", "--data", node.data, "--kms-key", uri)
+    boreal("auth", "key", "encrypt", "--data", node.data, "--kms-key", uri)
     assert not node.data.with_suffix(".encrypting").exists()
     assert not disk.readable(MARKS)
     assert fscrypt.remove_key(node.data)

@@ -108,10 +108,10 @@ def test_backup_that_a_rotation_left_out(
         return " ".join(problems_of(status, {}, read_record(node.data)))
 
     with Server(tmp_path) as node:
-        assert "rotate" not in boreal("backup", target, "--data", node.data) + problems()
-        assert advice in boreal("key", "rotate", "--data", node.data, "--kms-key", new)
+        assert "rotate" not in boreal("data", "backup", target, "--data", node.data) + problems()
+        assert advice in boreal("auth", "key", "rotate", "--data", node.data, "--kms-key", new)
         assert advice in problems()
-        assert advice in boreal("backup", target, "--data", node.data)
-        assert old in boreal("backup", "list", target)
+        assert advice in boreal("data", "backup", target, "--data", node.data)
+        assert old in boreal("data", "backup", "list", target)
         boreal(*advice.split()[1:])
-        assert "rotate" not in boreal("backup", target, "--data", node.data) + problems()
+        assert "rotate" not in boreal("data", "backup", target, "--data", node.data) + problems()

@@ -143,7 +143,7 @@ def test_a_backup_that_has_ended_is_noticed(
     url = f"http://127.0.0.1:{node.http_port}"
     assert ("boreal_backup_overdue", ()) not in scrape(node)
     target = tmp_path_factory.mktemp("backup")
-    subprocess.run([sys.executable, "-m", "deploy.cli", "backup", target, "--data", tmp_path], check=True)
+    subprocess.run([sys.executable, "-m", "deploy.cli", "data", "backup", target, "--data", tmp_path], check=True)
     found = scrape(node)
     assert found["boreal_backup_overdue", ()] == 0
     assert found["boreal_backup_timestamp_seconds", ()] == pytest.approx(time.time(), abs=60)

@@ -76,7 +76,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     node = Server(directory, profile="dsql", cluster_policy_file=str(directory / "policy.json"))
     node.settings |= {"audit_log": "true", "log_level": "debug"}
     given = {"AWS_ACCESS_KEY_ID": ID, "AWS_SECRET_ACCESS_KEY": SECRET}
-    assert SECRET not in command("access-key", "create", "ci", "--import", "--data", node.data, **given)
+    assert SECRET not in command("auth", "access-key", "create", "ci", "--import", "--data", node.data, **given)
     with node:
         execute(node, f"CREATE ROLE app LOGIN; CREATE ROLE unmapped LOGIN; AWS IAM GRANT app TO '{MONA}'")
         execute(node, f"CREATE ROLE locked; AWS IAM GRANT locked TO '{MONA}'; CREATE TABLE t (a int PRIMARY KEY)")
@@ -169,7 +169,7 @@ def test_tokens_from_botocore_log_in(server: Server) -> None:
 
 def test_bad_tokens_are_refused_and_do_not_delay_a_good_one(server: Server) -> None:
     mona, revoked = new_key(server), new_key(server)
-    command("access-key", "revoke", revoked.id, "--data", server.data)
+    command("auth", "access-key", "revoke", revoked.id, "--data", server.data)
     good = sign()
     mismatch, unknown = "The request signature we calculated does not match", "The security token included"
     hints = [
@@ -259,7 +259,7 @@ def test_revocation_ends_streams_and_sessions(server: Server) -> None:
     key = new_key(server)
     token = sign(key)
     with connect(server, "admin", token) as session, get(server, "/v1/stream", f"admin:{token}") as stream:
-        command("access-key", "revoke", key.id, "--data", server.data)
+        command("auth", "access-key", "revoke", key.id, "--data", server.data)
         assert attempt(server, "admin", token).startswith("08006")
         assert b'"28000"' in stream.read()
         with pytest.raises(psycopg.errors.InvalidAuthorizationSpecification):
@@ -271,7 +271,7 @@ def test_revocation_ends_the_sessions_of_a_gateway(tmp_path: Path) -> None:
     node = Server(tmp_path, profile="dsql")
     node.become_gateway()
     with node, connect(node, "admin", sign(key := new_key(node))) as session:
-        command("access-key", "revoke", key.id, "--data", node.data)
+        command("auth", "access-key", "revoke", key.id, "--data", node.data)
         with pytest.raises(psycopg.errors.InvalidAuthorizationSpecification):
             session.execute("SELECT pg_sleep(1000)")
 
@@ -407,7 +407,7 @@ def test_the_variables_are_enough_for_a_token_and_libpq(server: Server, monkeypa
     file = server.data / "dsql.env"
     for name, _, value in (word.partition("=") for word in shlex.split(file.read_text()) if word != "export"):
         monkeypatch.setenv(name, value)
-    with psycopg.connect(password=command("token", "--iam", "--role", "admin").strip()) as connection:
+    with psycopg.connect(password=command("auth", "token", "--iam", "--role", "admin").strip()) as connection:
         assert connection.execute("SELECT current_user").fetchall() == [("admin",)]
     assert (server.data / "tls/ca.pem").read_text() in Path(os.environ["SSL_CERT_FILE"]).read_text()
     assert run_command("sql", "--data", server.data, "-c", "SELECT 6 * 7").count("42") == 1
@@ -417,13 +417,13 @@ def test_the_variables_are_enough_for_a_token_and_libpq(server: Server, monkeypa
 
 def test_access_key_commands(server: Server) -> None:
     data = ("--data", server.data)
-    key = json.loads(command("access-key", "create", "paul", "--action", "dsql:DbConnect*", "--json", *data))
+    key = json.loads(command("auth", "access-key", "create", "paul", "--action", "dsql:DbConnect*", "--json", *data))
     assert attempt(server, "admin", sign(aws_access_key_id=key["id"], aws_secret_access_key=key["secret"])) == "admin"
-    assert command("access-key", "create", "paul", "--env", *data).startswith("export AWS_ACCESS_KEY_ID=")
-    secret, listing = key.pop("secret"), command("access-key", "list", *data)
+    assert command("auth", "access-key", "create", "paul", "--env", *data).startswith("export AWS_ACCESS_KEY_ID=")
+    secret, listing = key.pop("secret"), command("auth", "access-key", "list", *data)
     assert key["id"] in listing
     assert secret not in listing
-    assert key in json.loads(command("access-key", "list", "--json", *data))
+    assert key in json.loads(command("auth", "access-key", "list", "--json", *data))
 
 
 def test_the_first_secret_is_shown_on_a_terminal(tmp_path: Path) -> None:
@@ -461,11 +461,11 @@ def test_secrets_and_tokens_stay_out_of_everything_else(server: Server, tmp_path
         seen = {"sys.journal": repr(admin.execute("SELECT * FROM sys.journal").fetchall()).encode(), "stream": b""}
         while b"987654321" not in seen["stream"]:
             seen["stream"] += next(stream)
-    run_command("backup", tmp_path / "backup", "--data", server.data)
-    run_command("debug", "bundle", "--data", server.data, "-o", tmp_path / "bundle.tar.gz")
+    run_command("data", "backup", tmp_path / "backup", "--data", server.data)
+    run_command("node", "debug", "bundle", "--data", server.data, "-o", tmp_path / "bundle.tar.gz")
     with tarfile.open(tmp_path / "bundle.tar.gz") as bundle:
         bundle.extractall(tmp_path / "bundle")
-    run_command("restore", tmp_path / "backup", "--data", tmp_path / "restored")
+    run_command("data", "restore", tmp_path / "backup", "--data", tmp_path / "restored")
     assert server.process is not None
     assert server.process.stdout is not None
     output = server.process.stdout

@@ -1,4 +1,4 @@
-"""A node with several `workers` behaves like one process, and survives the end of any worker.
+"""A node with several `processes` behaves like one process, and survives the end of any worker.
 
 Method: run real nodes with three processes. Connections that are opened one after another go to different processes,
 which the node number in their process IDs shows. Expected results are those of PostgreSQL, where all sessions share one
@@ -115,7 +115,7 @@ def kill_workers(node: Server) -> None:
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
-    started = Server(workers=str(COUNT), connections_max=str(CONNECTIONS_MAX), audit_log="true")
+    started = Server(processes=str(COUNT), connections_max=str(CONNECTIONS_MAX), audit_log="true")
     started.module = "tests.long_timeouts_local_gateway_process"
     with started:
         yield started
@@ -355,12 +355,12 @@ def test_a_copy_has_no_leases_or_locks_of_its_source(
 ) -> None:
     for number, one in enumerate(each):
         one.execute("SELECT pg_advisory_lock(28, %s)", [number])
-    copy = Server(tmp_path, workers="2")
+    copy = Server(tmp_path, processes="2")
     if command == "branch":
-        boreal("branch", copy.data, "--from", node.data)
+        boreal("data", "branch", copy.data, "--from", node.data)
     else:
-        boreal("backup", tmp_path / "backup", "--data", node.data)
-        boreal("restore", tmp_path / "backup", "--data", copy.data)
+        boreal("data", "backup", tmp_path / "backup", "--data", node.data)
+        boreal("data", "restore", tmp_path / "backup", "--data", copy.data)
     for _ in range(1 if command == "branch" else 2):
         with copy, sessions(copy, 2) as opened:
             for one, number in itertools.product(opened, range(COUNT)):
@@ -401,7 +401,7 @@ def test_drop_database(node: Server, each: list[Connection]) -> None:
 def test_statistics_views_count_all_processes(node: Server, settings: dict[str, str]) -> None:
     with ExitStack() as stack:
         if settings:
-            module, node = node.module, Server(workers=str(COUNT), **settings)
+            module, node = node.module, Server(processes=str(COUNT), **settings)
             node.module = module
             stack.enter_context(node)
         with node.connect() as connection:
@@ -514,7 +514,7 @@ def test_life_of_a_data_directory(tmp_path: Path) -> None:
         with node.connect() as connection:
             connection.execute("CREATE EXTENSION pg_stat_statements; CREATE TABLE t (id serial PRIMARY KEY)")
         assert node.stop() == 0
-        node.settings["workers"] = "2"
+        node.settings["processes"] = "2"
         node.start()
         assert node.process is not None
         with sessions(node, 2, options="-c pg_stat_statements.track=top") as (main, other):
@@ -538,7 +538,7 @@ def test_life_of_a_data_directory(tmp_path: Path) -> None:
             node.kill()
             eventually(lambda: has_ended(worker))
 
-        del node.settings["workers"]
+        del node.settings["processes"]
         node.start()
         with node.connect() as connection:
             connection.execute("INSERT INTO t DEFAULT VALUES")
@@ -562,7 +562,7 @@ def test_tls_rules_reload_and_backoff(tmp_path: Path) -> None:
     (rules := tmp_path / "hba").write_text("hostssl all postgres all trust\n")
     files = {"tls_certificate_file": "node.pem", "tls_key_file": "node.key", "hba_file": "hba"}
     verified = certify("first")
-    with Server(workers="2", **{name: str(tmp_path / file) for name, file in files.items()}) as node:
+    with Server(processes="2", **{name: str(tmp_path / file) for name, file in files.items()}) as node:
         with sessions(node, 2, **verified) as (main, _):
             main.execute("CREATE ROLE app LOGIN PASSWORD 'secret'")
         with node.connect(**verified), pytest.raises(psycopg.OperationalError, match="no pg_hba.conf entry"):
@@ -588,7 +588,7 @@ def test_tls_rules_reload_and_backoff(tmp_path: Path) -> None:
 
 @pytest.mark.release
 def test_a_hung_worker_gets_no_clients_and_is_replaced() -> None:
-    with Server(workers="2") as node, node.connect():
+    with Server(processes="2") as node, node.connect():
         [worker] = workers_of(node)
         worker.suspend()
         eventually(lambda: metric(node, "boreal_local_gateways_missing"))
@@ -607,7 +607,11 @@ def test_a_stalled_main_process_keeps_the_locks(pause_seconds: int) -> None:
             return True
         return False
 
-    with Server(workers=str(COUNT)) as node, sessions(node) as each, sessions(node) as probes:  # with the real timeouts
+    with (
+        Server(processes=str(COUNT)) as node,
+        sessions(node) as each,
+        sessions(node) as probes,
+    ):  # with the real timeouts
         each[0].execute("CREATE TABLE held AS SELECT 0 AS n; CREATE TABLE probe ()")
         main, logged = psutil.Process(node.pid), len(node.log.read_text())
         with ThreadPoolExecutor(1) as pool, each[1].transaction():
@@ -627,7 +631,7 @@ def test_a_stalled_main_process_keeps_the_locks(pause_seconds: int) -> None:
 
 @pytest.mark.release
 def test_a_snapshot_at_a_worker_outlives_the_retention() -> None:
-    with Server(workers="2", retention_hours="0.0001") as node, sessions(node, 2) as (main, other):
+    with Server(processes="2", retention_hours="0.0001") as node, sessions(node, 2) as (main, other):
         main.execute("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0)")
         with other.transaction():
             other.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -641,7 +645,7 @@ def test_a_snapshot_at_a_worker_outlives_the_retention() -> None:
 @pytest.mark.release
 def test_erasure() -> None:
     markers = Markers()
-    with Server(workers="2", **SETTINGS) as node, sessions(node, 2) as (_, other):
+    with Server(processes="2", **SETTINGS) as node, sessions(node, 2) as (_, other):
         for script in (HISTORY, DELETIONS):
             for statement in script.strip().splitlines():
                 other.execute(statement.format_map(markers).encode())
@@ -656,7 +660,7 @@ def test_erasure() -> None:
 def test_encryption_and_revocation(tmp_path: Path) -> None:
     mark, file = "l3Ct7NqU8wPb", tmp_path / "key"
     settings = {"kms_key": key_file(file), "kms_check_seconds": "0.5", "transaction_memory_bytes": str(1 << 16)}
-    with mounted_disk(tmp_path) as disk, Server(disk.path, workers="2", **settings) as node:
+    with mounted_disk(tmp_path) as disk, Server(disk.path, processes="2", **settings) as node:
         [worker] = workers_of(node)
         assert int(Path(f"/proc/{worker.pid}/coredump_filter").read_text(), 16) == 0
         with sessions(node, 2) as (_, other):
@@ -676,7 +680,7 @@ def test_encryption_and_revocation(tmp_path: Path) -> None:
 
 @pytest.mark.release
 def test_dsql_profile_with_its_local_ca() -> None:
-    with Server(workers="2", profile="dsql") as node:
+    with Server(processes="2", profile="dsql") as node:
         key = AccessKeys(node.data / "access-keys.json").create("later")
         address = {"host": ENDPOINT, "hostaddr": "127.0.0.1", "sslrootcert": str(node.data / "tls" / "ca.pem")}
         with sessions(node, 2, user="admin", password=sign(key), sslmode="verify-full", **address) as each:
@@ -709,7 +713,7 @@ def test_members_with_workers_and_mutual_tls(tmp_path: Path) -> None:
     for member in cluster.members:
         name, files = member.settings["node_name"], tmp_path / "certificates"
         make_node(name, ["127.0.0.1"], tmp_path / "ca", files)
-        member.settings |= {"workers": "2", "peer_tls": "mutual", "peer_ca_file": str(files / "ca.pem")}
+        member.settings |= {"processes": "2", "peer_tls": "mutual", "peer_ca_file": str(files / "ca.pem")}
         member.settings |= {"peer_certificate_file": f"{files}/{name}.pem", "peer_key_file": f"{files}/{name}.key"}
     with cluster:
         first, second, third = cluster.members
@@ -728,7 +732,7 @@ def test_members_with_workers_and_mutual_tls(tmp_path: Path) -> None:
 def test_a_member_starts_its_workers_once_it_has_a_quorum() -> None:
     cluster = ScaleOut(members=2, storage_nodes=0, gateways=0, member_roles="journal,storage,frontend")
     first, second = cluster.members
-    first.settings |= {"workers": "2", "join_seconds": "0.1"}
+    first.settings |= {"processes": "2", "join_seconds": "0.1"}
     try:
         first.launch()
         assert first.process is not None
@@ -745,7 +749,7 @@ def test_a_member_starts_its_workers_once_it_has_a_quorum() -> None:
 @pytest.mark.release
 def test_a_stateless_gateway_with_workers() -> None:
     cluster = ScaleOut(storage_nodes=1, gateways=0)
-    gateway = cluster.new_gateway(workers="2")
+    gateway = cluster.new_gateway(processes="2")
     with cluster, sessions(gateway, 2) as each:
         _count_up(each)
 
@@ -753,10 +757,10 @@ def test_a_stateless_gateway_with_workers() -> None:
 def test_settings_that_cannot_work(monkeypatch: pytest.MonkeyPatch) -> None:
     members = {"BOREAL_MEMBERS": f"node-1=127.0.0.1:{free_port()}", "BOREAL_PEER_TLS": "off"}
     with pytest.raises(ConfigError, match="processes: a member without tables serves no SQL clients"):
-        load(None, {**members, "BOREAL_ROLES": "journal"}, {"workers": 2})
+        load(None, {**members, "BOREAL_ROLES": "journal"}, {"processes": 2})
     with pytest.raises(ConfigError, match="processes 4: each needs 256 MiB, but memory_bytes allows 512 MiB"):
         with_memory_shares(LimitSettings(memory_bytes=512 << 20), 4)
     assert with_memory_shares(LimitSettings(memory_bytes=1 << 30), 4).memory_bytes == 256 << 20
     monkeypatch.setattr("journal.system.IS_LINUX", False)
     with pytest.raises(ConfigError, match="only on Linux"):
-        load(None, {}, {"workers": 2})
+        load(None, {}, {"processes": 2})

@@ -61,7 +61,7 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
             cluster.start(name)
         cluster.wait_until_ready(names, 240)
         run(cluster.node("n1").dsn, "CREATE TABLE t AS SELECT 1")
-        boreal("backup", tmp_path / "backup", "--data", cluster.data("n3"))
+        boreal("data", "backup", tmp_path / "backup", "--data", cluster.data("n3"))
         cluster.kill("n2")
         cluster.wait_until_ready(["n1"], 240)
         run(cluster.node("n1").dsn, "INSERT INTO t VALUES (2)")
@@ -70,8 +70,8 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
         cluster.stop()
     file = cluster.directory / "n3/boreal.toml"
     file.write_text(f"generation = 2\n{file.read_text()}")
-    assert "take a backup" in boreal("member", "recover", "--yes", "--config", file)
-    boreal("backup", tmp_path / "backup", "--data", cluster.data("n3"))
-    boreal("restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
+    assert "take a backup" in boreal("node", "member", "recover", "--yes", "--config", file)
+    boreal("data", "backup", tmp_path / "backup", "--data", cluster.data("n3"))
+    boreal("data", "restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
     with node:
         assert run(node.dsn, "SELECT count(*) FROM t") == [(2,)]

@@ -62,7 +62,7 @@ def stopped(pid: int) -> Iterator[None]:
 
 @pytest.mark.parametrize("off", ["", pytest.param("direct_reads", marks=pytest.mark.release)])
 def test_direct_reads(off: str) -> None:
-    with Server(workers="2", optimizations_off=off) as node, sessions(node, 2) as (main, other):
+    with Server(processes="2", optimizations_off=off) as node, sessions(node, 2) as (main, other):
         main.execute(_TABLE)
         for change in ("UPDATE t SET k = k + 1", "UPDATE t SET k = 4 WHERE id < 9; DELETE FROM t WHERE id > 5990"):
             main.execute(change.encode())
@@ -77,7 +77,7 @@ def test_direct_reads(off: str) -> None:
 
 @pytest.mark.release
 def test_corruption_that_a_local_gateway_finds_stops_the_node() -> None:
-    with Server(workers="2") as node:
+    with Server(processes="2") as node:
         with node.connect() as connection:
             connection.execute(f"{_TABLE}; ANALYZE t".encode())
         assert node.stop() == 0
@@ -97,7 +97,7 @@ def test_corruption_that_a_local_gateway_finds_stops_the_node() -> None:
 
 @contextmanager
 def joint_node(off: str = "") -> Iterator[Server]:
-    started = Server(workers="3", optimizations_off=off)
+    started = Server(processes="3", optimizations_off=off)
     started.module = "tests.joint_leases"
     with started:
         yield started

@@ -150,10 +150,10 @@ def test_tls_of_a_configured_node(tmp_path: Path) -> None:
 
 
 def test_verify_and_drain_without_a_node(tmp_path: Path) -> None:
-    done = boreal("verify", "--data", str(tmp_path), "--json")
+    done = boreal("data", "verify", "--data", str(tmp_path), "--json")
     assert done.returncode == 1
     assert json.loads(done.stdout)["ok"] is False
-    done = boreal("drain", "--data", str(tmp_path))
+    done = boreal("stop", "--data", str(tmp_path))
     assert done.returncode == 1
     assert "no node" in done.stderr
     done = boreal("status", "--url", "http://127.0.0.1:9")
@@ -208,7 +208,7 @@ def test_data_directory_in_use(server: Server) -> None:
     assert done.returncode == 1
     assert str(server.data) in done.stderr
     assert str(server.process.pid) in done.stderr
-    done = boreal("verify", "--data", str(server.data))
+    done = boreal("data", "verify", "--data", str(server.data))
     assert done.returncode == 1
     assert "in use" in done.stderr
 
@@ -290,7 +290,7 @@ def test_drain_interrupts_transactions_after_its_timeout(tmp_path: Path) -> None
         with server.connect(autocommit=False) as busy:
             busy.execute("CREATE TABLE never (a int PRIMARY KEY)")
             elapsed = server.stopwatch()
-            done = boreal("drain", "--data", str(server.data), "--json")
+            done = boreal("stop", "--data", str(server.data), "--json")
             assert done.returncode == 0, done.stderr
             assert json.loads(done.stdout)["stopped"] is True
             assert elapsed() < 5

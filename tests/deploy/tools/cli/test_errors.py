@@ -70,41 +70,41 @@ start --config text | line 1 | must be TOML
 start --config junk | is a directory | Name a file
 start --config wrong.toml | pg_port: must be an integer, not a string | Correct the setting
 demo --pg-port 99999 | pg_port: must be an integer <= 65535 | Correct the setting
-history show db:5433 | not a postgresql:// URL | ROLE@HOST
+data history show db:5433 | not a postgresql:// URL | ROLE@HOST
 data history --cluster shop | no service is running in boreal-service | `boreal serve`
 sql --cluster shop -p 1 | cluster shop excludes | --port
+backup list target | No such command | `boreal data backup`
 status shop --url http://host | in only one way | CLUSTER
-verify --data missing | holds no journal | --data
-cluster stop --data missing | no node is running | --data
-drain --data missing | no node is running | --data
-drain --data text | not a directory | Name a directory
-member lead --data missing | no node is running | `boreal start`
-member remove n1 --data junk | not in the expected format | `boreal status`
-backup target --data cluster | holds a local cluster | cluster/n1/data
+data verify --data missing | holds no journal | --data
+stop --data missing | no node is running | --data
+stop --data text | not a directory | Name a directory
+node member lead --data missing | no node is running | `boreal start`
+node member remove n1 --data junk | not in the expected format | `boreal status`
+data backup target --data cluster | holds a local cluster | cluster/n1/data
 status --data cluster | is not running | `boreal sandbox start`
-storage drain s1 --data cluster | is not running | `boreal sandbox start`
-cluster start --data cluster --gateways 2 --set cache_bytes=5 | --gateways is 0, not 2; cache_bytes is | sandbox join
-cluster start --data text | already exists | another path
-cluster start --data new --set color=red | there is no setting color | Correct the setting
-cluster status --data junk | cluster.json is damaged | new directory
-cluster kill leader --data cluster | is not running | `boreal sandbox start`
-cluster kill n9 --data cluster | there is no node n9 | n1, n2, n3
-cluster join n4 --data cluster | is not running | `boreal sandbox start`
-cluster skew n1 --by soon --data cluster | not a valid duration | write 12ms
-cert ca --out new --days 99999999 | --days | 36500
-cert node n9 --host h --ca junk --out new | not in PEM format | `boreal auth cert ca
-cert node n9 --host hôte --ca cluster/certificates --out new | not a valid name | use ASCII
-cert client a/b --ca cluster/certificates --out new | cannot name a certificate | no slash
-token --role mona --key text | not in PEM format | `boreal auth cert token-key`
-backup list missing | holds no backup | `boreal data backup TARGET`
-backup list ftp://host | ftp://host | s3://bucket/folder
-backup verify junk --key text | does not contain | `boreal data backup key`
-backup expire junk --keep nan | nan is not a number | --help
-backup key text | already exists | another path
-restore junk --data new | is damaged | another copy
-restore junk --at soon | neither a position nor a time | `boreal restore --help`
-hosts status wrong.toml | there is no setting pg_port | Correct the setting
-hosts check binary | not valid UTF-8 | convert it
+node storage drain s1 --data cluster | is not running | `boreal sandbox start`
+sandbox start --data cluster --gateways 2 --set cache_bytes=5 | --gateways is 0, not 2; cache_bytes is | sandbox join
+sandbox start --data text | already exists | another path
+sandbox start --data new --set color=red | there is no setting color | Correct the setting
+sandbox status --data junk | cluster.json is damaged | new directory
+sandbox kill leader --data cluster | is not running | `boreal sandbox start`
+sandbox kill n9 --data cluster | there is no node n9 | n1, n2, n3
+sandbox join n4 --data cluster | is not running | `boreal sandbox start`
+sandbox skew n1 --by soon --data cluster | not a valid duration | write 12ms
+auth cert ca --out new --days 99999999 | --days | 36500
+auth cert node n9 --host h --ca junk --out new | not in PEM format | `boreal auth cert ca
+auth cert node n9 --host hôte --ca cluster/certificates --out new | not a valid name | use ASCII
+auth cert client a/b --ca cluster/certificates --out new | cannot name a certificate | no slash
+auth token --role mona --key text | not in PEM format | `boreal auth cert token-key`
+data backup list missing | holds no backup | `boreal data backup TARGET`
+data backup list ftp://host | ftp://host | s3://bucket/folder
+data backup verify junk --key text | does not contain | `boreal data backup key`
+data backup expire junk --keep nan | nan is not a number | --help
+data backup key text | already exists | another path
+data restore junk --data new | is damaged | another copy
+data restore junk --at soon | neither a position nor a time | `boreal data restore --help`
+status --inventory wrong.toml | there is no setting pg_port | Correct the setting
+fleet check binary | not valid UTF-8 | convert it
 """
 
 
@@ -208,18 +208,18 @@ def test_errors_that_a_test_cannot_cause(error: BaseException, expected: str, mo
         raise error
 
     monkeypatch.setattr("deploy.server.certificates.make_authority", fail)
-    assert expected in failure("cert ca --out ca")
+    assert expected in failure("auth cert ca --out ca")
 
 
 def test_a_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    assert "pip install pyrage" in failure("backup key new")
+    assert "pip install pyrage" in failure("data backup key new")
 
 
 def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setattr("deploy.server.certificates.make_authority", lambda *_, **__: {}["absent"])
-    output = failure("cert ca --out ca")
+    output = failure("auth cert ca --out ca")
     (saved,) = tmp_path.glob("boreal-error-*")
     assert str(saved) in output
     assert "report it" in output
@@ -229,11 +229,9 @@ def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: py
 
 def test_the_help_lists_every_command_once_with_its_whole_summary() -> None:
     sections = CliRunner().invoke(main, ["--help"], terminal_width=60).output.partition("Run a node or a fleet:")[2]
-    assert sorted(re.findall(r"^  (\S+)", sections, re.MULTILINE)) == sorted(
-        name for name, each in main.commands.items() if not each.hidden
-    )
+    assert sorted(re.findall(r"^  (\S+)", sections, re.MULTILINE)) == sorted(main.commands)
     assert "..." not in sections
-    assert sum(not each.hidden for each in main.commands.values()) <= 16
+    assert len(main.commands) <= 16
 
 
 def test_every_command_reports_its_errors() -> None:

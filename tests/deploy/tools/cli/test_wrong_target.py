@@ -39,7 +39,7 @@ def _bystander(node: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     Path("boreal-data").symlink_to(node.data)
 
 
-@pytest.mark.parametrize("command", ["load", "stream", "data history show", "data undo 1", "usage", "status"])
+@pytest.mark.parametrize("command", ["load", "stream", "data history show", "data undo 1", "data usage", "status"])
 def test_an_unset_shell_variable_is_no_target(command: str) -> None:
     output = boreal(f"{command} ''", None)
     assert "not a postgresql:// URL" in output or "name is empty" in output
@@ -96,10 +96,9 @@ def test_a_variable_does_not_erase_a_remembered_option(monkeypatch: pytest.Monke
     assert restart().node.profile == "dsql"  # the default would trust local clients
 
 
-@pytest.mark.parametrize(("first", "second"), [("workers", "processes"), ("processes", "workers")])
-def test_an_option_replaces_its_remembered_alias(first: str, second: str) -> None:
-    restart(**{first: 3})
-    assert restart(**{second: 2}) == restart() == config.load(None, {}, {"processes": 2})
+def test_an_option_replaces_the_remembered_one() -> None:
+    restart(processes=3)
+    assert restart(processes=2) == restart() == config.load(None, {}, {"processes": 2})
 
 
 def test_new_options_work_on_a_full_disk(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

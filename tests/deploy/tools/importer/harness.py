@@ -29,7 +29,7 @@ class Command:
     def __init__(self, arguments: list[str], variables: dict[str, str], log: Path) -> None:
         self._log = log
         with log.open("wb") as output:
-            command = ["deploy.cli", "import", "--pg-dump", client("pg_dump"), *arguments]
+            command = ["deploy.cli", "data", "import", "--pg-dump", client("pg_dump"), *arguments]
             environment = {**foreign_environment(), **variables}
             self.process = ForkedProcess(command, environment, output, has_sql=False, is_piped=False)
 

@@ -134,14 +134,14 @@ def test_commands_in_a_project_with_the_same_package_names(scripts: Path, projec
 @pytest.mark.release
 def test_a_cluster_in_a_project_with_the_same_package_names(scripts: Path, project: Path) -> None:
     (project / "deploy/__init__.py").touch()
-    command = [scripts / "python", "-m", "boreal", "cluster", "start", "--base-port", "0"]
+    command = [scripts / "python", "-m", "boreal", "sandbox", "start", "--base-port", "0"]
     with subprocess.Popen(
         command, cwd=project, env=foreign_environment(), stdout=subprocess.PIPE, text=True
     ) as cluster:
         try:
             assert cluster.stdout is not None
             assert any("psql" in line for line in cluster.stdout)
-            assert "leader" in run(scripts / "boreal", "cluster", "status", cwd=project)
+            assert "leader" in run(scripts / "boreal", "sandbox", "status", cwd=project)
             load = [scripts / "boreal", "load", "--seconds", "0", "--workload", "bank"]
             with subprocess.Popen(
                 load, cwd=project, env=foreign_environment(), stdout=subprocess.PIPE, text=True
@@ -159,7 +159,7 @@ def test_a_cluster_in_a_project_with_the_same_package_names(scripts: Path, proje
 @pytest.mark.release
 def test_a_host_package_has_the_locked_versions_and_the_commit(scripts: Path, tmp_path: Path) -> None:
     """Unlike the other tests, this one needs a package index."""
-    run(scripts / "boreal", "hosts", "package", "--with", "boto3", tmp_path, cwd=tmp_path)
+    run(scripts / "boreal", "fleet", "package", "--with", "boto3", tmp_path, cwd=tmp_path)
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as tar:
         tar.extractall(tmp_path / "unpacked", (each for each in tar if each.isfile()))

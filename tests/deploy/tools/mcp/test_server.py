@@ -499,7 +499,7 @@ def test_no_tool_runs_what_the_owner_of_a_database_has_planted(node: Server, tmp
         undo = agent.undo(txid=agent.execute(sql=change, reason="a mistake")["txid"], apply=True)
         assert agent.history()["transactions"][0]["txid"] == undo["txid"]
     for command in (["undo", "-y", undo["txid"], dsn], ["export", "-t", "t", str(tmp_path), dsn], ["usage", dsn]):
-        result = CliRunner().invoke(main, command)
+        result = CliRunner().invoke(main, ["data", *command])
         assert result.exit_code == 0, result.output
 
 
