@@ -173,7 +173,7 @@ class Switches:
             values that are short or often written. A node reads again from its frontier when it needs more; a gateway
             has no open change stream, and fetches a missing value from a storage node.
         feed_relays: gateways and storage nodes pass the journal's events on to others. The member has more than eight
-            followers of their kind in their region; a follower returns to the member when its relay is late.
+            receivers of their kind in their region; a receiver returns to the member when its relay is late.
         lock_leases: a node grants locks without asking its region's lock manager. The lock is a writer's on a table
             that no DDL wants, or on a row of a table that no other node has locked recently and that no other
             transaction of the node may conflict with. The manager recalls the lease before it decides otherwise.
@@ -212,13 +212,13 @@ class Switches:
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
         password_cache: a password that is sent in cleartext is hashed only once. It was correct, and the role's name
             and stored verifier are the same.
-        shared_position: a local gateway reads without a read barrier. The node is a single node, and the local gateway
-            has reached the journal position that the main process keeps in shared memory.
-        direct_reads: a local gateway reads the table files of its main process, and sends no message. It has all
+        shared_position: a secondary process reads without a read barrier. The node is a single node, and the secondary
+            process has reached the journal position that the main process keeps in shared memory.
+        direct_reads: a secondary process reads the table files of its main process, and sends no message. It has all
             writes that the files lack in memory, so none of them belongs to a large transaction.
-        row_claims: a local gateway locks a row without a message, although other processes write its table. The node is
-            a single node, and shared memory shows that no other process has or awaits a lock that may conflict, and
-            that the local gateway has the commits of the earlier holders.
+        row_claims: a secondary process locks a row without a message, although other processes write its table. The
+            node is a single node, and shared memory shows that no other process has or awaits a lock that may conflict,
+            and that the secondary process has the commits of the earlier holders.
         waits_by_key: a statement waits only for those commits in flight between regions that write what it reads. They
             change no definitions, and the session has no open cursor.
         busy_queues: SKIP LOCKED asks for any of several rows without trying the first alone. The lock manager is in
