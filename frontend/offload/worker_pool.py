@@ -130,11 +130,11 @@ class WorkerPool:
 
     def is_waiting(self, tasks: TaskRunner) -> bool:
         """Check whether a session's statement is waiting for a worker slot."""
-        return tasks in self._queue or any(copy.tasks is tasks for copy in self._stopped)
+        return tasks in self._queue or any(worker.tasks is tasks for worker in self._stopped)
 
     def _full(self, roles: Iterable[int]) -> set[int]:
         """Return the roles among `roles` for which no additional worker may run now."""
-        working = Counter([copy.role for copy in self.running - self._blocked if not copy.is_stopped])
+        working = Counter([worker.role for worker in self.running - self._blocked if not worker.is_stopped])
         is_full = working.total() >= self._workers_max
         return {role for role in roles if is_full or working[role] >= self._share}
 

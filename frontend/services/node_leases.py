@@ -53,7 +53,7 @@ SPARE_US = 60_000_000
 
 _RETRY_SECONDS = 0.2
 _PREFIX = keys.prefix(RANGES_STORAGE_ID, 3)
-"""A restore deletes these rows with the range map, so that a copy of a cluster does not connect to the original."""
+"""A restore deletes these rows with the range map, so that a clone of a cluster does not connect to the original."""
 
 logger = logging.getLogger(__name__)
 

@@ -70,7 +70,9 @@ def run(
                     script = ["-f", str(file)] if text else ["-b", name]
                     rate, main_us, others_us = measure(node, script, quota, clients, seconds)
                     ratio = rate / first.setdefault(name, rate)
-                    sizes = [psutil.Process(each).memory_full_info().pss >> 20 for each in (node.pid, *_gateways(node))]
+                    sizes = [
+                        psutil.Process(each).memory_full_info().pss >> 20 for each in (node.pid, *_secondaries(node))
+                    ]
                     figures = f"{rate:6.0f} {ratio:5.2f} {main_us:6.1f} {others_us:6.0f} "
                     print(f"{name:13} {count:7} {figures}", *sizes, flush=True)
     return True
@@ -86,23 +88,23 @@ def _occupy_main(node: Node, count: int, stack: ExitStack) -> None:
             count -= is_main
 
 
-def _gateways(node: Node) -> list[int]:
+def _secondaries(node: Node) -> list[int]:
     children = psutil.Process(node.pid).children()
     return [each.pid for each in children if "secondary_process" in " ".join(each.cmdline())]
 
 
 def measure(node: Node, script: Sequence[str], quota: float, clients: int, seconds: int) -> tuple[float, float, float]:
     """Return (transactions per second, µs of CPU time for each in the main process, the same in all others)."""
-    gateways = _gateways(node)
+    secondaries = _secondaries(node)
     options = ["-n", *script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", node.url]
 
     def sample() -> tuple[float, float, float]:
-        others = sum(map(cpu_time_seconds, gateways))
+        others = sum(map(cpu_time_seconds, secondaries))
         return time.time(), cpu_time_seconds(node.pid) - others, others
 
     with (
-        limited(dict.fromkeys([node.pid, *gateways], quota)),
+        limited(dict.fromkeys([node.pid, *secondaries], quota)),
         subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as pgbench,
     ):
         time.sleep(WARM_UP_SECONDS)

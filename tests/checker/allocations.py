@@ -55,7 +55,7 @@ class Allocations:
     Args:
         violation: Callback that receives a description of each invariant violation.
         draw_count_max: Maximum number of sequence values that one nextval() query fetches.
-        batch_rows: Rows (70 bytes each) in a large transaction. Must be more than a gateway sends in one proposal.
+        batch_rows: Rows (70 bytes each) in a large transaction. Must be more than a SQL node sends in one proposal.
 
     Attributes:
         outcomes: Maps the name of a table, column or batch to "committed", "refused" or "unknown".

@@ -53,7 +53,7 @@ _ENDS = " -- ends"
 _FREES = " -- frees all"
 """Suffix for a statement that ends all waits. A cluster releases a transaction's advisory locks after its COMMIT."""
 
-_IN_WORKER = " -- in a copy"
+_IN_WORKER = " -- in a forked worker"
 """Suffix for a statement that must run in a forked worker, which sees row locks as of the fork.
 
 The statement is padded with a comment that makes it too long to be parsed inline.

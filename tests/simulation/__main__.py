@@ -31,7 +31,7 @@ def main() -> int:
     parser.add_argument("--count", type=int, default=100, help="how many")
     parser.add_argument("--seconds", type=float, help="virtual seconds under faults")
     parser.add_argument("--mutants", action="store_true", help="count the seeds that catch each mutant")
-    parser.add_argument("--sql", action="store_true", help="clients speak SQL to gateways")
+    parser.add_argument("--sql", action="store_true", help="clients speak SQL to the members")
     parser.add_argument("--region", action="store_true", help="like --sql, with all nodes in one region")
     parser.add_argument("--scale-out", action="store_true", help="stateless gateways, storage nodes, tiny ranges")
     parser.add_argument("--hashes", action="store_true", help="print the hash of each seed's output")

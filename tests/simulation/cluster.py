@@ -5,7 +5,7 @@
                   ── NodeClock (with skew, drift and jumps)
 
 The nodes run the production `Replica`; everything below its `Environment` is simulated. A caller that needs more on a
-node, such as clients or a gateway with sessions, adds it in the `on_started` callback, which runs in the node's own
+node, such as clients or SQL sessions, adds it in the `on_started` callback, which runs in the node's own
 process.
 """
 

@@ -28,7 +28,6 @@ from tests.checker.history import Transaction
 from tests.simulation.changes import ChangeConsumer
 from tests.simulation.checks import check_history, check_logs
 from tests.simulation.cluster import GEOGRAPHIES, Cluster, SimulatedNode
-from tests.simulation.gateway import Gateways, checked_leases, virtual_slices
 from tests.simulation.history import History
 from tests.simulation.lists import LIST_SCHEMA, ListClient
 from tests.simulation.loop import Process, SimulatedLoop
@@ -39,6 +38,7 @@ from tests.simulation.real_disk import scratch_directory
 from tests.simulation.scale_out import ScaleOut
 from tests.simulation.shape import draw
 from tests.simulation.sql import Ledger, SqlClient
+from tests.simulation.sql_nodes import SqlNodes, checked_leases, virtual_slices
 from tests.simulation.workload import Client
 
 LIVENESS_SECONDS = 6.0
@@ -65,7 +65,7 @@ class Plan:
         pause_seconds: A client's mean time between transactions.
         fault_pause_seconds: Mean time between faults, or 0 for no faults.
         faults: Names of the faults to choose from. If empty, any fault may be chosen.
-        sql: Whether clients send SQL to gateways on the nodes instead of proposing directly.
+        sql: Whether clients send SQL to the members instead of proposing directly.
         draw_count_max: Maximum number of sequence values that one nextval() query fetches.
         value_bytes: The size of one value in each large transaction, or 0 to size it like the other values.
         region: The region of all nodes, which then share their row locks. If empty, each node keeps its own.
@@ -203,9 +203,9 @@ class _Run:
         self._cluster.settings = replace(self._cluster.settings, region=plan.region)
         self._observer = RaftObserver(self._cluster, self._history.violation, self._trace)
         self._cluster.on_disk_lost = self._observer.forget
-        self._gateways = Gateways(self._cluster, directory) if plan.sql else None
-        if self._gateways is not None:
-            self._cluster.on_crashed = self._gateways.crash
+        self._sql_nodes = SqlNodes(self._cluster, directory) if plan.sql else None
+        if self._sql_nodes is not None:
+            self._cluster.on_crashed = self._sql_nodes.crash
         self.scale_out = ScaleOut(self._cluster, directory) if plan.scale_out else None
         self._nodes = {node.name: node for node in self._cluster.nodes}
         loop.after_step = self._after_step
@@ -249,17 +249,17 @@ class _Run:
 
     def close(self) -> None:
         """Release the real resources of the run."""
-        if self._gateways is not None:
-            self._gateways.close()
+        if self._sql_nodes is not None:
+            self._sql_nodes.close()
 
     def _on_started(self, node: SimulatedNode) -> None:
         self._observer.attach(node)
         if self.scale_out is not None:
             self.scale_out.start_member(node)
             return
-        if self._gateways is not None:
+        if self._sql_nodes is not None:
             if not node.witness:
-                self._gateways.start(node)
+                self._sql_nodes.start(node)
             return
         for number in range(self._plan.clients):
             client = Client(
@@ -275,7 +275,7 @@ class _Run:
         self._loop.create_task(reader.read_on())
 
     def _flood(self, node: SimulatedNode) -> None:
-        if node.up and node.process is not None and self._gateways is None and self.scale_out is None:
+        if node.up and node.process is not None and self._sql_nodes is None and self.scale_out is None:
             self._floods += 1
             client = Client(node, 100 + self._floods, self._history, self._plan.pause_seconds, lambda: self._working)
             self._loop.create_task(client.flood(40), context=node.process.context.copy())
@@ -316,20 +316,20 @@ class _Run:
         self._working = False
         if working:
             await asyncio.wait(working)
-        gateways = self._gateways
-        if gateways is not None:
-            await cluster.wait_for(lambda: not gateways.has_jobs, OPERATOR_SECONDS, "an index is not built to its end")
+        sql_nodes = self._sql_nodes
+        if sql_nodes is not None:
+            await cluster.wait_for(lambda: not sql_nodes.has_jobs, OPERATOR_SECONDS, "an index is not built to its end")
         await cluster.wait_for(
             lambda: not any(node.is_damaged for node in cluster.nodes), REPAIR_SECONDS, "damage is not repaired"
         )
         await cluster.wait_for(self._agree, AGREEMENT_SECONDS, "the nodes do not agree")
         self._problems += check_logs(cluster)
-        if self._gateways is None:
+        if self._sql_nodes is None:
             self._problems += check_history(cluster.nodes[0], history)
         else:
             if self._plan.region or cluster.shape.has_regions:
                 await asyncio.sleep(1.0)  # the last releases are still on their way to the lock manager
-            self._problems += self._gateways.problems()
+            self._problems += self._sql_nodes.problems()
             await clients[0].judge()
 
     async def _main_scale_out(self, scale_out: ScaleOut) -> None:

@@ -54,9 +54,9 @@ from storage.view import StorageView
 from tests.indexes import index_differences
 from tests.journal.simulated import Loss
 from tests.simulation.cluster import EPOCH_US, Cluster, SimulatedNode
-from tests.simulation.gateway import serve_sql
 from tests.simulation.loop import Process
 from tests.simulation.real_disk import RealDisks
+from tests.simulation.sql_nodes import serve_sql
 
 REGION = "north"
 

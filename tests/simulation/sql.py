@@ -1,4 +1,4 @@
-"""Clients that send SQL over the simulated network to the gateways of a simulated cluster.
+"""Clients that send SQL over the simulated network to the SQL nodes of a simulated cluster.
 
 Each client has its own process, connects to a random node, and reconnects when that node fails. It transfers money
 between accounts and inserts a ledger entry in the same transaction. It infers outcomes only as the PostgreSQL protocol
@@ -20,9 +20,9 @@ from random import Random
 
 from tests.checker import allocations
 from tests.simulation.cluster import Cluster
-from tests.simulation.gateway import SQL_PORT
 from tests.simulation.history import History
 from tests.simulation.loop import Process
+from tests.simulation.sql_nodes import SQL_PORT
 
 ACCOUNTS = 6
 START = 100
@@ -133,7 +133,7 @@ class SqlClient:
     """One SQL client.
 
     Args:
-        cluster: The cluster to whose gateways it connects.
+        cluster: The cluster to whose SQL nodes it connects.
         number: The client's number.
         history: Receives counts and violations.
         ledger: Receives the observed outcomes.

@@ -51,7 +51,7 @@ def event(position: int, writes: list[tuple[bytes, bytes, int]], *, part: int = 
 
 
 def events_of(history: list[dict[int, bytes]]) -> list[Event]:
-    """Return the history as events, with the write kinds that a gateway would assign."""
+    """Return the history as events, with the write kinds that a SQL node would assign."""
     present: set[int] = set()
     events = []
     for position, changes in enumerate(history, 1):

@@ -150,7 +150,7 @@ class LocalNodes:
         unplaced = self._identifiers.get("", set()).difference(state.clusters).difference(state.deleted)
         records = [each for each in map(self._store.get, unplaced) if each and each.status in ("ACTIVE", "FAILED")]
         for record in records[:ADOPTIONS_MAX]:
-            # Only a restored cluster has a region already. Like a copy, it takes no clients until it is replicated.
+            # Only a restored cluster has a region already. Like any clone, it takes no clients until it is replicated.
             status = "CREATING" if record.region else record.status
             changes |= adoption(replace(record, region=region, status=status), self._links.name, self._settings)
         return changes
@@ -292,7 +292,7 @@ class LocalNodes:
         directory = self._store.directory(old.identifier)
         if (directory / DIFFERS_NAME).exists():
             return True
-        # No client has used a copy that has failed, and `State` keeps what a member of the system cluster knew.
+        # No client has used a clone that has failed, and `State` keeps what a member of the system cluster knew.
         is_needed = placement is not None and bool(placement.nodes) and placement.key != SYSTEM
         return is_needed and (old.membership is None or old.membership.is_member) and (directory / DATA_NAME).exists()
 
@@ -325,7 +325,7 @@ class LocalNodes:
         if old is not None and old.membership is not None and old.membership.is_ranged:
             membership = replace(membership, is_ranged=True)  # a recovered state may be from before the conversion
         new = replace(new, membership=replace(membership, credentials=credentials, issuers=issuers))
-        if old is not None and new.status == "CREATING":  # this host makes the copy, and knows first how it ended
+        if old is not None and new.status == "CREATING":  # this host makes the clone, and knows first how it ended
             new = replace(
                 new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since, ranges=old.ranges
             )

@@ -107,7 +107,7 @@ class Proxy:
     async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
         """Pass a client to the first node that takes it. The caller closes its socket. Raise SqlError if none does."""
         if (cluster := self._state.clusters.get(identifier)) is not None and cluster.status == "CREATING":
-            await self._wait_for_refresh()  # another host may already have told the client that the copy has ended
+            await self._wait_for_refresh()  # another host may already have told the client that the clone is complete
         if (cluster := self._state.clusters.get(identifier)) is None:
             record = self._store.get(identifier)  # a restored one has a region, and must be replicated first
             if record is None or record.placement or record.region or identifier in self._state.deleted:

@@ -27,11 +27,13 @@ def progress(state: State, links: Links, store: ClusterStore) -> Changes:
         if placement.journal != record.membership.journal:
             continue
         if placement.layout == "full":
-            copy_count = 1 if cluster.is_returning else REPLICAS  # the size may be overstated, and it has fitted before
-            if (new := with_storage(placement, record.ranges, Capacity.of(state, links), copy_count)) is not None:
+            replica_count = (
+                1 if cluster.is_returning else REPLICAS
+            )  # the size may be overstated, and it has fitted before
+            if (new := with_storage(placement, record.ranges, Capacity.of(state, links), replica_count)) is not None:
                 changes["placement", placement.key] = new
                 continue
-            failure = Failure("INTERNAL_ERROR", "the hosts have too little disk space for the copy")
+            failure = Failure("INTERNAL_ERROR", "the hosts have too little disk space for the clone")
         if failure is not None and not cluster.is_returning:  # which is tried again, and waits for further hosts
             for name in (cluster.identifier, *cluster.peers):
                 changes["cluster", name] = replace(state.clusters[name], status="FAILED", failure=failure)
@@ -39,7 +41,7 @@ def progress(state: State, links: Links, store: ClusterStore) -> Changes:
     return changes
 
 
-def with_storage(placement: Placement, source: RangeSource, capacity: Capacity, copy_count: int) -> Placement | None:
+def with_storage(placement: Placement, source: RangeSource, capacity: Capacity, replica_count: int) -> Placement | None:
     """Add the storage nodes on which equal shares have the most room. Return None if that is too little."""
     slot = placement.slots_of("storage")[0]
     rooms = {
@@ -47,7 +49,7 @@ def with_storage(placement: Placement, source: RangeSource, capacity: Capacity, 
     }
     hosts = sorted(rooms, key=rooms.__getitem__, reverse=True)[: source.count]
     room_bytes, count = max(((count * rooms[name], count) for count, name in enumerate(hosts, 1)), default=(0, 0))
-    if room_bytes <= source.size_bytes or sum(rooms.values()) < copy_count * source.size_bytes:
+    if room_bytes <= source.size_bytes or sum(rooms.values()) < replica_count * source.size_bytes:
         return None
     numbered = enumerate(hosts[:count], placement.last_extra + 1)
     return replace(

@@ -204,7 +204,7 @@ class Registry:
         )
 
     def _with_key_of_source(self, cluster: Cluster) -> Cluster:
-        """Give a new peer of a copy the KMS key that the source has in the same region."""
+        """Give a new peer of a clone the KMS key that the source has in the same region."""
         peers = self._state.clusters[cluster.source.identifier].peers if cluster.source else ()
         for peer in cluster.backup.sources if cluster.backup else filter(None, map(self.get, peers)):
             if peer.region == cluster.region and peer.kms_key:
@@ -256,11 +256,11 @@ class Registry:
         if len(slots) < MEMBERS or any({each.identifier, *each.peers} != names for each in group):
             return {}
         if len({self._origin(each) for each in group}) > 1:
-            raise invalid("all peers must be empty, or copies of the same multi-region cluster at the same time")
+            raise invalid("all peers must be empty, or clones of the same multi-region cluster at the same time")
         return self._place(group, slots)
 
     def _origin(self, cluster: Cluster) -> tuple[str, int | None] | None:
-        """Return the placement and the time that a cluster is a copy of."""
+        """Return the placement and the time that a cluster is a clone of."""
         source = cluster.source
         return None if source is None else (self._state.clusters[source.identifier].placement, source.timestamp_us)
 
@@ -285,7 +285,7 @@ class Registry:
         first, capacity = group[0], Capacity.of(self._state, self._links)
         placement = replace(new_placement(slots, self._settings), release=self._state.hosts[self._links.name].release)
         founders = self._choose(placement, capacity)[: 1 if first.backup else None]
-        if first.source is not None:  # the copy is made from a member's files, and the repair loop replicates it
+        if first.source is not None:  # the clone is made from a member's files, and the repair loop replicates it
             source = self._state.clusters[first.source.identifier]
             origin = self._state.placements[source.placement]
             founders = [

@@ -93,7 +93,7 @@ class Repair:
         return first if first is not None and first.host == self._links.name else None
 
     def forgotten(self) -> Changes:
-        """Return the changes for hosts that are gone: their unreplicated copies fail, and empty hosts are deleted."""
+        """Return the changes for hosts that are gone: their unreplicated clones fail, and empty hosts are deleted."""
         state = self._state
         self._observe(time.monotonic())  # a host that has just started had heard no other at its last check
         gone = Capacity.of(state, self._links, self.lost).unwanted & self._silent_since.keys() & state.hosts.keys()
@@ -109,7 +109,7 @@ class Repair:
                 if cluster.is_returning:
                     changes["placement", placement.key] = emptied(placement)
                     continue
-                failure = cluster.failure or Failure("INTERNAL_ERROR", "a host that was making the copy has been lost")
+                failure = cluster.failure or Failure("INTERNAL_ERROR", "a host that was making the clone has been lost")
                 changes["cluster", cluster.identifier] = replace(cluster, status="FAILED", failure=failure)
                 changes["placement", placement.key] = replace(placement, nodes=(), extras=())
         return changes
@@ -166,7 +166,7 @@ class Repair:
             if has_turn and now > self._tried_at.get(key, -PAUSE_SECONDS) + PAUSE_SECONDS:
                 placement = self._state.placements[key]
                 node = self._to_wake(placement) or self.steward(placement)
-                # A copy can take hours, and must not use up a turn in the meantime.
+                # A clone can take hours, and must not use up a turn in the meantime.
                 record = self._store.get(node.identifier) if node else None
                 if record and record.status != "CREATING" and not (record.ranges and placement.layout == "full"):
                     self._running.add(key)
@@ -304,7 +304,7 @@ class Repair:
         return {("placement", key): planned} if planned != placement else {}
 
     def _conclude_clone(self, key: str) -> Changes:
-        """End the status CREATING when the copy has failed or has all its members, so no commit is on one disk only."""
+        """End the status CREATING once a clone has failed or has all its members, so no commit is on one disk only."""
         placement = self._state.placements.get(key)
         node = self.steward(placement) if placement is not None else None
         if placement is None or node is None or (local := self._store.get(node.identifier)) is None:

@@ -153,7 +153,7 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
     elif len(addresses) > 1:
         address, outcome = addresses[-1], f"WARNING: it stays CREATING, because {addresses[-1]} is missing"
     elif first.source is not None:
-        failure = failure or Failure("INTERNAL_ERROR", "the fleet was lost before this copy had a backup")
+        failure = failure or Failure("INTERNAL_ERROR", "the fleet was lost before this clone had a backup")
     else:
         address, outcome = "", "WARNING: no commit of it was ever backed up, so it will be EMPTY"
     sources = tuple([replace(each, policy="") for each in sources_of(group)])

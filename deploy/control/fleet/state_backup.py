@@ -162,7 +162,7 @@ class StateBackup:
         return [clusters[each] for each in (cluster.placement, *clusters[cluster.placement].peers)]
 
     def is_in_charge(self, record: Cluster) -> bool:
-        """Check whether this host is the steward. A copy may still be made again, so it is not backed up."""
+        """Check whether this host is the steward. A clone may still be made again, so it is not backed up."""
         return self._is_steward(record) and all(each.status != "CREATING" for each in self.group(record.placement))
 
     def keeps_target(self) -> bool:

@@ -148,7 +148,7 @@ class Accounts:
         return max(self.sizes.get(journal_key) or Size(), self.read(SIZES).get(journal_key) or Size())
 
     def stored_bytes(self) -> Counter[str]:
-        """Return the logical size of each account's clusters. A copy that has not run yet has that of its source."""
+        """Return the logical size of each account's clusters. A clone that has not run yet has that of its source."""
         totals: Counter[str] = Counter()
         for key, cluster in self.clusters.items():
             if key == cluster.journal_key and cluster.status not in ("FAILED", "DELETING"):
@@ -174,7 +174,7 @@ class Accounts:
             raise over_quota("*", "clusters", f"account {account} may have at most {most} clusters. {HINT}")
 
     def require_bytes(self, account: str, size_bytes: int) -> None:
-        """Raise ServiceQuotaExceededException unless a copy or restore of this size fits an account's quota."""
+        """Raise ServiceQuotaExceededException unless a clone of this size fits an account's quota."""
         if (most := self.quotas(account).bytes) is not None and self.stored_bytes()[account] + size_bytes > most:
             raise over_quota("*", "bytes", f"account {account} may store at most {most} bytes. {HINT}")
 

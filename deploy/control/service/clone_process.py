@@ -1,4 +1,4 @@
-"""Restores a backup, branches a running cluster, or copies it as of a past time through a backup in a scratch folder.
+"""Restores a backup, branches a running cluster, or clones it as of a past time through a backup in a scratch folder.
 
 This module runs as a process of its own, because replaying a journal would stall the event loop that routes
 connections. It reads a `CloneOrder` from standard input, and prints a `CloneResult`. It exits with
@@ -51,11 +51,11 @@ from journal.errors import BorealError
 UPLOAD_SECONDS_MAX = 30
 LEASES_SECONDS = 3
 STALLED_SECONDS_MAX = 1800
-"""A copy fails when it has waited this long for an archive in which no base snapshot has advanced."""
+"""A clone fails when it has waited this long for an archive in which no base snapshot has advanced."""
 
 
 def create_clone(order: CloneOrder) -> RangeSource | None:
-    """Create the data directory of the copy, unless the source was still empty at that time.
+    """Create the data directory of the clone, unless the source was still empty at that time.
 
     Return what storage nodes must restore if the directory is that of a member without tables.
 
@@ -112,7 +112,7 @@ def _await_upload(order: CloneOrder, archive: EncryptingTarget) -> RestorePoint:
     unlock_for_command(source := Path(order.source_directory))
     await_commits(source)
     position = fetch_position(source)
-    # The archive still has erased rows, and only a copy that includes the request erases them again.
+    # The archive still has erased rows, and only a clone that includes the request erases them again.
     erased_us = max(read_erasure(source.parent), load_finished(source).finished_us)
     if order.timestamp_us is not None and order.timestamp_us < erased_us:
         raise Unreachable("the source's history up to that time has been erased")
@@ -189,7 +189,7 @@ def main() -> None:
         if (data := Path(order.data_directory)).exists() and order.source_directory and any(data.iterdir()):
             update_branches(Path(order.source_directory), data)
         if read_wrapped_key(data):
-            remove_key(data)  # the copy sleeps until its first client
+            remove_key(data)  # the clone sleeps until its first client
     except ControlError as error:
         print(error, flush=True)
         os._exit(os.EX_TEMPFAIL)

@@ -130,9 +130,9 @@ class Membership(msgspec.Struct, frozen=True):
 
 
 class Source(msgspec.Struct, frozen=True):
-    """The cluster that another one is a copy of, and the last commit timestamp that the copy includes.
+    """The cluster that another one is a clone of, and the last commit timestamp that the clone includes.
 
-    Without a timestamp the copy is a branch, which has all commits up to the time when it is made.
+    Without a timestamp the clone is a branch, which has all commits up to the time when it is made.
 
     Attributes:
         kms_keys: In a fleet's record of a node, those of the source and its peers. Any may protect their archive.
@@ -144,7 +144,7 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class RangeSource(msgspec.Struct, frozen=True):
-    """The backup from which storage nodes restore the tables of a copy (`deploy.server.backup.shares`).
+    """The backup from which storage nodes restore the tables of a clone (`deploy.server.backup.shares`).
 
     Attributes:
         size_bytes: The size of its base snapshot and the later events, which may be twice that of the tables.
@@ -175,7 +175,7 @@ class BackupSource(msgspec.Struct, frozen=True):
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """Why a copy is FAILED: one of DSQL's reason codes, and a sentence."""
+    """Why a clone is FAILED: one of DSQL's reason codes, and a sentence."""
 
     error: Literal["SOURCE_TIME_OUT_OF_RANGE", "INTERNAL_ERROR"]
     message: str
@@ -188,7 +188,7 @@ class CloneOrder(msgspec.Struct, frozen=True):
         data_directory, journal_segment_bytes, kms_key: Settings of the new cluster.
         backup, secret_key: The address of a backup to restore in place of the source, and the text of a key for it.
             With a source, it is the archive of one that has no tables.
-        allows_ranges: The copy may be a member without tables.
+        allows_ranges: The clone may be a member without tables.
         refusal: Why it may not have all tables, or "".
         share: For a storage node, the last three arguments of `restore_share`.
         archive: The address of the source's archive, which becomes `backup` if it replaces the source's base snapshot.
@@ -244,7 +244,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         is_suspended: The operator has shut out its clients. Backups and repairs continue.
         membership: Set in the record that a fleet's host keeps for each of its nodes.
-        ranges: Set in such a record while the node founds a copy whose members have no tables.
+        ranges: Set in such a record while the node founds a clone whose members have no tables.
     """
 
     identifier: str
@@ -295,7 +295,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def origin(self) -> tuple[str, int]:
-        """Return the ID of the cluster that this one is a copy or restore of, or "", and its size if recorded, or 0."""
+        """Return the ID of the cluster that this one is a clone of, or "", and its size if recorded, or 0."""
         if self.backup is not None:
             return self.backup.sources[0].identifier, self.backup.size_bytes
         return self.source.identifier if self.source else "", 0
@@ -348,7 +348,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         return next((each for each in self.streams if each.identifier == identifier), None)
 
     def earliest_recoverable(self, now: float) -> float:
-        """Return the earliest time that a copy can be made from."""
+        """Return the earliest time that a clone can be made from."""
         return max(self.recoverable_since, now - self.recovery_days * DAY_SECONDS)
 
 

@@ -1,6 +1,6 @@
-"""The work that follows an API call in the background: copying, restoring, deleting, and changing retention.
+"""The work that follows an API call in the background: cloning, restoring, deleting, and changing retention.
 
-    CREATING ──copy──▶ ACTIVE or FAILED          DELETING ──stop the process, remove the files──▶ gone
+    CREATING ──clone─▶ ACTIVE or FAILED          DELETING ──stop the process, remove the files──▶ gone
 
 The status in the record is the only memory of this work. Each step can be repeated from its beginning, so the next
 start of the service finishes what a crash has interrupted.
@@ -37,7 +37,7 @@ from journal.process_time import trusted_time
 logger = logging.getLogger(__name__)
 
 CLONES_MAX = 2
-"""How many copies of a past time are made at a time, and how many branches. The others wait in status CREATING."""
+"""How many clones of a past time are made at a time, and how many branches. The others wait in status CREATING."""
 RETRY_SECONDS = 10.0
 RESTORE_PAUSE_SECONDS = 60.0
 SCRATCH_NAME = "scratch"
@@ -47,8 +47,8 @@ class Lifecycle:
     """Runs at most one background task for each cluster.
 
     Attributes:
-        require_room: Raises SqlError 53100 if there is no disk space for a copy.
-        on_cloned: Called when a copy has ended.
+        require_room: Raises SqlError 53100 if there is no disk space for a clone.
+        on_cloned: Called when a clone has ended.
     """
 
     def __init__(
@@ -132,9 +132,9 @@ class Lifecycle:
         is_branch = source is not None and source.timestamp_us is None
         if cluster.failure is not None:  # a KMS key may stay away for months
             await asyncio.sleep(RESTORE_PAUSE_SECONDS)
-        # An account that shares the host makes one copy of each kind at a time, so that others need not wait for all.
+        # An account that shares the host makes one clone of each kind at a time, so that others need not wait for all.
         queue = cluster.account if self._store.accounts.is_limited(cluster.account) else identifier
-        async with self._store.lock(f"copy/{queue}/{is_branch}"), self._branching if is_branch else self._cloning:
+        async with self._store.lock(f"clone/{queue}/{is_branch}"), self._branching if is_branch else self._cloning:
             await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
             try:
                 refusal = await self._room_refusal(cluster, source)
@@ -164,7 +164,7 @@ class Lifecycle:
         self.on_cloned()
 
     async def _room_refusal(self, cluster: Cluster, source: Source | None) -> str:
-        """Return `CloneOrder.refusal`, or raise it if the copy is certain to have all tables."""
+        """Return `CloneOrder.refusal`, or raise it if the clone is certain to have all tables."""
         try:
             if not cluster.is_returning:  # an account at its quota gets its data back too
                 await self.require_room(cluster)
@@ -175,7 +175,7 @@ class Lifecycle:
         return ""
 
     def _address(self, cluster: Cluster, source: Source | None) -> str:
-        """Return the address of the backup that a copy is made from, or ""."""
+        """Return the address of the backup that a clone is made from, or ""."""
         if (saved := cluster.ranges or cluster.backup) is not None:
             return saved.address
         origin = self._store.get(source.identifier) if source else None
@@ -224,7 +224,7 @@ class Lifecycle:
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 env=environment,
-                start_new_session=True,  # Ctrl-C must not turn the copy into a failure
+                start_new_session=True,  # Ctrl-C must not turn the clone into a failure
             )
             assert process.stdin is not None
             assert process.stdout is not None
@@ -239,7 +239,9 @@ class Lifecycle:
         if status == os.EX_TEMPFAIL:
             raise ControlError(output.decode(errors="replace").strip())
         if status:
-            return CloneResult(Failure("INTERNAL_ERROR", f"the process that made the copy exited with status {status}"))
+            return CloneResult(
+                Failure("INTERNAL_ERROR", f"the process that made the clone exited with status {status}")
+            )
         result = msgspec.json.decode(output, type=CloneResult)
         # The process may be a tenant's, which must not choose what other processes may read.
         return replace(result, ranges=result.ranges and replace(result.ranges, address=address))

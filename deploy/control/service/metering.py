@@ -204,7 +204,7 @@ class Metering:
                 self._local_bytes[record.account] += self._table_bytes(record)
 
     def _guess_size(self, record: Cluster) -> None:
-        """Give a size to a copy, a restore or an earlier release's cluster that has not run yet."""
+        """Give a size to a clone or an earlier release's cluster that has not run yet."""
         name, accounts = record.identifier, self._accounts
         is_unknown = name == record.journal_key and record.takes_clients and not accounts.size(name).at
         if is_unknown and not self._supervisor.is_awake(name) and (self._store.directory(name) / DATA_NAME).exists():
@@ -280,7 +280,7 @@ class Metering:
         self._is_wanted.set()
         limits, size_bytes = self._disk_limits(clone), self._accounts.source_bytes(clone)
         if size_bytes >= min(limits.size_bytes, limits.room_bytes):
-            raise SqlError("53100", f"the copy does not fit in the account's share of the disk. {HINT}")
+            raise SqlError("53100", f"the clone does not fit in the account's share of the disk. {HINT}")
         if self._room_bytes <= 0:
             raise SqlError("53100", "the host's disk is full")
 

@@ -101,7 +101,7 @@ class PointInTimeTarget(Shape, frozen=True):
 
 class PointInTimeSource(Shape, frozen=True):
     source_cluster_identifier: Annotated[str, Meta(min_length=1, max_length=2048)]
-    target: PointInTimeTarget | None = None  # DSQL requires it; without it, the copy is a branch
+    target: PointInTimeTarget | None = None  # DSQL requires it; without it, the clone is a branch
 
 
 class ClusterSource(Shape, frozen=True):

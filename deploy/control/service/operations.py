@@ -155,7 +155,7 @@ class Operations:
         if isinstance(request, model.ListClusters):
             return self._list(request, caller)
         if isinstance(request, model.CreateCluster):
-            # The source's lock keeps it from being deleted before the copy's record exists.
+            # The source's lock keeps it from being deleted before the clone's record exists.
             source = request.source.point_in_time.source_cluster_identifier if request.source else ""
             async with self._store.lock(CREATION_LOCK), self._store.lock(_identifier(source)):
                 peer_count = len(request.peer_regions) if isinstance(request, RestoreCluster) else 0
@@ -297,7 +297,7 @@ class Operations:
             raise invalid(
                 "the regions of a cluster can be changed only while it is PENDING_SETUP: create a new cluster"
             )
-        for each in (new, *self._peers(new)):  # the copying starts with the last peering, which may be months later
+        for each in (new, *self._peers(new)):  # the cloning starts with the last peering, which may be months later
             if each.status == "PENDING_SETUP" and each.source and (source := self._store.get(each.source.identifier)):
                 self.require_cloning(source, caller)
         return new
@@ -306,9 +306,9 @@ class Operations:
         return list(filter(None, map(self._store.get, cluster.peers)))
 
     def require_cloning(self, source: Cluster, caller: Caller) -> None:
-        """Raise ApiError unless the caller may copy a cluster."""
+        """Raise ApiError unless the caller may clone a cluster."""
         caller.require("CreateClusterFromSource", self._arn(source), source.policy)
-        if source.policy:  # the copy has the data without the policy, which would be a way around a Deny
+        if source.policy:  # the clone has the data without the policy, which would be a way around a Deny
             caller.require("DeleteClusterPolicy", self._arn(source), source.policy)
         if source.is_suspended:
             raise _conflict(source, "is suspended and cannot be a source")
@@ -360,7 +360,7 @@ class Operations:
 
     def _update(self, request: model.UpdateCluster, cluster: Cluster, caller: Caller) -> Result:
         if request.kms_encryption_key not in (None, cluster.kms_key if cluster.is_customer_key else model.DEFAULT_KEY):
-            raise invalid("kmsEncryptionKey cannot be changed: create a copy of the cluster with the new key")
+            raise invalid("kmsEncryptionKey cannot be changed: create a clone of the cluster with the new key")
         if request.multi_region_properties:
             cluster = self._with_peers(cluster, request.multi_region_properties, caller)
         if request.deletion_protection_enabled and cluster.status == "PENDING_DELETE":

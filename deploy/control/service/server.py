@@ -214,7 +214,7 @@ async def _serve(
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)
-        for cluster in store.all():  # resumes interrupted copies and deletions
+        for cluster in store.all():  # resumes interrupted clones and deletions
             lifecycle.follow(None, cluster)
         if fleet is not None:
             closing.push_async_callback(fleet.leave)

@@ -134,7 +134,7 @@ class _StreamSenders(WebhookSenders):
         return KinesisSender(self._sql, slot, stream, partial(self._agent.credentials, stream.identifier))
 
     async def _update_slots(self) -> None:
-        """Create the slots of new streams. Drop those of ended streams, and those that a copy has inherited."""
+        """Create the slots of new streams. Drop those of ended streams, and those that a clone has inherited."""
         for slot in self._own_slots():
             number = int(slot.name.rpartition("-")[2])
             is_newer = slot.name == self._name(number) and number > self._agent.orders.last_number

@@ -154,8 +154,10 @@ def _arn(client: ServiceClient, name: str) -> str:
 @_recovery
 @click.option("--policy", type=click.File(), metavar="FILE", help="JSON file with the cluster's policy.")
 @_bypass
-@click.option("--from", "source", metavar="CLUSTER", help="Make a branch of this cluster or, with --at, a copy.")
-@click.option("--at", metavar="TIME", help="With --from: the time to copy, such as 2026-01-31T12:00:00Z, or `now`.")
+@click.option(
+    "--from", "source", metavar="CLUSTER", help="Make a branch of this cluster or, with --at, a clone of a past time."
+)
+@click.option("--at", metavar="TIME", help="With --from: the time to clone, such as 2026-01-31T12:00:00Z, or `now`.")
 @click.option("--client-token", metavar="TEXT", help="Repeating the command with this text creates no second cluster.")
 def create_cluster(
     client: ServiceClient,
@@ -569,7 +571,7 @@ def create_named(client: ServiceClient, **parameters: Any) -> Response:
 @_named("branch", _show_urls)
 @click.argument("source")
 @_name
-@option("--at", metavar="TIME", help="Copy the data of a past time, such as 2026-01-31T12:00:00Z.")
+@option("--at", metavar="TIME", help="Clone the data of a past time, such as 2026-01-31T12:00:00Z.")
 @_multi_region
 @_regions
 @_witness

@@ -204,9 +204,9 @@ def test_a_killed_worker_fails_only_its_own_statement(node: Server, connection: 
     connection.pgconn.send_query(f"select {ENDLESS}".encode())
 
     def is_answered() -> bool:
-        for copy in worker_pids(node):
+        for worker in worker_pids(node):
             with suppress(ProcessLookupError):  # The worker may have exited already.
-                os.kill(copy, signal.SIGKILL)
+                os.kill(worker, signal.SIGKILL)
         connection.pgconn.consume_input()
         return not connection.pgconn.is_busy()
 
@@ -508,11 +508,11 @@ def test_a_worker_that_cannot_read_is_forked_again(
             return pin
 
     view = HeldView()
-    copies = WorkerPool(1)
-    process, _ = copies._fork(view, None)  # type: ignore[arg-type]
+    pool = WorkerPool(1)
+    process, _ = pool._fork(view, None)  # type: ignore[arg-type]
     if not process.pid:
         os._exit(0)
-    assert (view.forks, copies.hung) == (3, 2)
+    assert (view.forks, pool.hung) == (3, 2)
     assert os.waitpid(process.pid, 0) == (process.pid, 0)
     process.channel.close()
 
@@ -545,9 +545,12 @@ def test_work_is_not_offloaded_while_it_waits(monkeypatch: pytest.MonkeyPatch) -
     session = Mock()
     session.workers.always = session.block.transaction.stays_in_node = False
     session.block.transaction.buffer.writes = {}
-    session.workers.fork.return_value.follow.return_value = iter(["from the copy"])
+    session.workers.fork.return_value.follow.return_value = iter(["from the worker"])
     signals = [1.0, 1.0, TICK, TICK]
-    assert list(offloadable.run_offloadable(session, (signal for signal in signals))) == [*signals[:3], "from the copy"]
+    assert list(offloadable.run_offloadable(session, (signal for signal in signals))) == [
+        *signals[:3],
+        "from the worker",
+    ]
 
 
 def test_work_is_measured_in_cpu_time() -> None:

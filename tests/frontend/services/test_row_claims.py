@@ -72,16 +72,16 @@ class Node:
         file.write_bytes(bytes(RowClaims.size_bytes(4)))
         self.chance, self.seen = Random(seed), Counter[str]()
         self.main = Process(file, 0, count().__next__)
-        self.gateways = [Process(file, number, float) for number in (1, 2, 3)]
+        self.secondaries = [Process(file, number, float) for number in (1, 2, 3)]
         self.committed: dict[tuple[bytes, int], int] = {}
-        for each in self.gateways:
+        for each in self.secondaries:
             each.link.other = End(self.main)
             each.link.other.other = each.link
 
-    def session(self, gateway: Process) -> Iterator[None]:
+    def session(self, secondary: Process) -> Iterator[None]:
         for _ in range(40):
-            table, owner = gateway.locks.table_for(Requester()), RemoteOwner(0, 0, "")
-            held = gateway.held[owner] = []
+            table, owner = secondary.locks.table_for(Requester()), RemoteOwner(0, 0, "")
+            held = secondary.held[owner] = []
             for _ in range(self.chance.randint(1, 3)):
                 key, strength = self.chance.choice(ROWS), self.chance.randint(KEY_SHARE, UPDATE)
                 table.take(key, owner, strength)
@@ -95,44 +95,44 @@ class Node:
                         yield
                     if waiter.is_deadlocked:
                         break
-                others = [locks for each in self.gateways for locks in each.held.values() if locks is not held]
+                others = [locks for each in self.secondaries for locks in each.held.values() if locks is not held]
                 for theirs in range(EXCLUDING_SUM - strength, UPDATE + 1):
                     assert not any((key, theirs) in locks for locks in others)
-                    assert self.committed.get((key, theirs), 0) <= gateway.view.snapshot
+                    assert self.committed.get((key, theirs), 0) <= secondary.view.snapshot
                 held.append((key, strength))
                 yield
-            gateway.view.snapshot = self.main.view.snapshot = self.main.view.snapshot + 1
-            self.committed |= dict.fromkeys(gateway.held.pop(owner), gateway.view.snapshot)
+            secondary.view.snapshot = self.main.view.snapshot = self.main.view.snapshot + 1
+            self.committed |= dict.fromkeys(secondary.held.pop(owner), secondary.view.snapshot)
             table.release(owner)
             yield
 
     async def run(self) -> None:
         chance, main = self.chance, self.main
-        sessions = {each: [self.session(each), self.session(each)] for each in self.gateways}
+        sessions = {each: [self.session(each), self.session(each)] for each in self.secondaries}
         for step in range(100_000):
-            gateway, dice = chance.choice(self.gateways), chance.random()
+            secondary, dice = chance.choice(self.secondaries), chance.random()
             if step == 3000:
-                self.gateways.remove(gateway)
-                gateway.claims.claim([0])  # half of a claim
-                gateway.link.other.on_closed[0](gateway.link.other)
-                self.dead = gateway
+                self.secondaries.remove(secondary)
+                secondary.claims.claim([0])  # half of a claim
+                secondary.link.other.on_closed[0](secondary.link.other)
+                self.dead = secondary
             elif step == 3500:
                 main.claims.clear(self.dead.claims.number, main.view.snapshot)
-            elif dice < 0.35 and sessions[gateway]:
-                if next(session := chance.choice(sessions[gateway]), session):
-                    sessions[gateway].remove(session)
+            elif dice < 0.35 and sessions[secondary]:
+                if next(session := chance.choice(sessions[secondary]), session):
+                    sessions[secondary].remove(session)
             elif dice < 0.8:
-                if sent := chance.choice([gateway.link, gateway.link.other]).sent:
+                if sent := chance.choice([secondary.link, secondary.link.other]).sent:
                     sent.popleft()()
             elif dice < 0.9:
-                gateway.view.snapshot = main.view.snapshot
-                gateway.locks.frontier.check()
+                secondary.view.snapshot = main.view.snapshot
+                secondary.locks.frontier.check()
                 await asyncio.sleep(0)
             else:
-                (main if dice < 0.995 else gateway).locks.maintain()
-                if not any(sessions[each] or each.link.sent or each.link.other.sent for each in self.gateways):
+                (main if dice < 0.995 else secondary).locks.maintain()
+                if not any(sessions[each] or each.link.sent or each.link.other.sent for each in self.secondaries):
                     break
-        assert not any(sessions[each] for each in self.gateways)
+        assert not any(sessions[each] for each in self.secondaries)
         main.locks.maintain()
         assert not main.locks.table.held
         assert not any(main.claims.conflicts(number, word) for number in range(4) for word in range(64))
@@ -152,13 +152,13 @@ def test_random_schedules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed:
 
 def test_an_attempt_after_the_claim_of_the_manager_needs_no_report(tmp_path: Path) -> None:
     node = Node(tmp_path / "claims", 0)
-    leases, gateway, requests = node.main.locks._granted, node.gateways[0], [(ROWS[0], UPDATE)]
-    link: Any = gateway.link.other
+    leases, secondary, requests = node.main.locks._granted, node.secondaries[0], [(ROWS[0], UPDATE)]
+    link: Any = secondary.link.other
     leases.claimants[link] = 1
     with ALWAYS_JOINT:
         leases.note_requests(link, requests)
         leases.grant(link, [b"data"], (), 1)
     assert not leases.recall(None, requests)
-    gateway.claims.claim([*words_of(ROWS[0], UPDATE), *words_of(ROWS[1], UPDATE)])
+    secondary.claims.claim([*words_of(ROWS[0], UPDATE), *words_of(ROWS[1], UPDATE)])
     assert not leases.recall(None, requests)
     assert leases.recall(None, [(ROWS[1], UPDATE)])

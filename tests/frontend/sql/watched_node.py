@@ -68,7 +68,7 @@ def _report() -> None:
 
 
 def main() -> None:
-    """Instrument the syntax tree classes and the gateway's parse function, then run the CLI."""
+    """Instrument the syntax tree classes and the frontend's parse function, then run the CLI."""
     vars(ast.expressions)["Select"] = ast.Select  # msgspec.structs.fields must resolve the annotations
     modules = [ast, *[each for each in vars(commands).values() if isinstance(each, ModuleType)]]
     for kind in dict.fromkeys(each for module in modules for each in vars(module).values() if isinstance(each, type)):

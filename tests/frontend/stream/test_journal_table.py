@@ -63,7 +63,7 @@ def rows(connection: Connection, sql: str, *parameters: object) -> list[tuple[An
     return connection.execute(sql.encode(), parameters or None).fetchall()
 
 
-@pytest.fixture(scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["here", "in_copies"])
+@pytest.fixture(scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["here", "offloaded"])
 def node(request: pytest.FixtureRequest) -> Iterator[Server]:
     with Server(slice_ms_max=request.param) as server:
         with server.connect() as connection:

@@ -25,7 +25,7 @@ pytestmark = needs_full_node("it decodes the data directory of a full node")
 ORDER = '{"why": "order 17", "retries": 2}'
 
 
-@pytest.fixture(scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["here", "in_copies"])
+@pytest.fixture(scope="module", params=["12", pytest.param("0", marks=pytest.mark.release)], ids=["here", "offloaded"])
 def parts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Part]]:
     """Yield the decoded journal of the statements in `_run`. One fixture parameter forces forked workers."""
     server = Server(tmp_path_factory.mktemp("messages"), slice_ms_max=request.param)

@@ -149,15 +149,15 @@ def test_an_identical_write_outdates_a_view_until_it_is_undone(
     assert not view.is_outdated(b"k02")
 
 
-@pytest.mark.parametrize("in_a_copy", [False, True])
+@pytest.mark.parametrize("in_worker", [False, True])
 def test_rollback_removes_rows_inserted_and_deleted_since_the_savepoint(
-    store: VersionedStore, directory: Path, in_a_copy: bool
+    store: VersionedStore, directory: Path, in_worker: bool
 ) -> None:
     transaction = large(store, directory, 0)
     transaction.put(b"k03", b"kept", INSERT)
     mark = transaction.buffer.mark()
     transaction.put_new({b"k01": (b"x", INSERT), b"k05": (b"x", INSERT)})
-    if in_a_copy:
+    if in_worker:
         assert transaction.buffer.overflow is not None
         assert isinstance(transaction.writes, SpilledWrites)
         transaction.buffer.overflow._process = 0
@@ -166,7 +166,7 @@ def test_rollback_removes_rows_inserted_and_deleted_since_the_savepoint(
     transaction.buffer.rollback_to(mark)
     assert [transaction.get(key) for key in (b"k01", b"k03", b"k05")] == [None, b"kept", None]
     # The worker reports both keys to the node.
-    assert not in_a_copy or {b"k01", b"k05"} <= in_memory(transaction.writes).keys()
+    assert not in_worker or {b"k01", b"k05"} <= in_memory(transaction.writes).keys()
 
 
 @settings(max_examples=80, deadline=None)

@@ -47,7 +47,7 @@ logger = logging.getLogger(__name__)
 TAKEOVER_SECONDS = 5.0
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.1, 5.0
 STEP_SECONDS_MAX = 12 * 3600
-"""How long a resource may take. A copy of a large cluster takes hours."""
+"""How long a resource may take. A clone of a large cluster takes hours."""
 _TRANSIENT = ("InternalServerException", "ThrottlingException")
 
 

@@ -413,52 +413,52 @@ def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -
             asyncio.run(connect(*names))
 
 
-def _request_copies(fleet: Fleet, clients: list[Any]) -> list[dict[str, Any]]:
-    """Request a copy of a new pair. Only the second names its peer and has deletion protection."""
-    sources, copies = fleet.pair(), list[dict[str, Any]]()
+def _request_clones(fleet: Fleet, clients: list[Any]) -> list[dict[str, Any]]:
+    """Request a clone of a new pair. Only the second names its peer and has deletion protection."""
+    sources, clones = fleet.pair(), list[dict[str, Any]]()
     fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
     target = {"timestamp": time.time()}
     for dsql, source in zip(clients, sources, strict=True):
-        copies.append(
+        clones.append(
             dsql.create_cluster(
                 source={"pointInTime": {"sourceClusterIdentifier": source["identifier"], "target": target}},
-                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in copies]},
-                deletionProtectionEnabled=bool(copies),
+                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in clones]},
+                deletionProtectionEnabled=bool(clones),
             )
         )
-    return copies
+    return clones
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("is_named_by_user", [False, True])
-def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(
+def test_every_host_takes_the_clients_of_a_clone_once_one_reports_it_active(
     fleet: Fleet, is_named_by_user: bool
 ) -> None:
     clients = [fleet.client(EAST), fleet.client(OHIO)]
-    copies = _request_copies(fleet, clients)
-    token = clients[1].generate_db_connect_admin_auth_token(copies[1]["endpoint"])
-    addresses, user = fleet.services[2].addresses, f"admin.{copies[1]['identifier']}"
+    clones = _request_clones(fleet, clients)
+    token = clients[1].generate_db_connect_admin_auth_token(clones[1]["endpoint"])
+    addresses, user = fleet.services[2].addresses, f"admin.{clones[1]['identifier']}"
     by_user = partial(psycopg.connect, host=addresses.pg_address, port=addresses.pg_port, user=user, dbname="postgres")
     fleet.faults.set_wan(SMALL_WAN | {pair: delay for pair, delay in DISTANT_WAN.items() if 2 in pair})
     try:
-        peers = {"clusters": [copies[1]["arn"]]}
-        clients[0].update_cluster(identifier=copies[0]["identifier"], multiRegionProperties=peers)
-        while clients[1].get_cluster(identifier=copies[1]["identifier"])["status"] == "CREATING":
+        peers = {"clusters": [clones[1]["arn"]]}
+        clients[0].update_cluster(identifier=clones[0]["identifier"], multiRegionProperties=peers)
+        while clients[1].get_cluster(identifier=clones[1]["identifier"])["status"] == "CREATING":
             time.sleep(0.01)
-        with by_user(password=token) if is_named_by_user else fleet.services[2].connect(copies[1], token) as connection:
+        with by_user(password=token) if is_named_by_user else fleet.services[2].connect(clones[1], token) as connection:
             assert connection.execute("TABLE t").fetchall() == [(1,)]
     finally:
         fleet.faults.set_wan(SMALL_WAN)
 
 
 @pytest.mark.release
-def test_a_copy_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
+def test_a_clone_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
     clients = [fleet.client(EAST), fleet.client(OHIO)]
-    copies = _request_copies(fleet, clients)
+    clones = _request_clones(fleet, clients)
     clients[0].update_cluster(
-        identifier=copies[0]["identifier"], multiRegionProperties={"clusters": [copies[1]["arn"]]}
+        identifier=clones[0]["identifier"], multiRegionProperties={"clusters": [clones[1]["arn"]]}
     )
-    with contextlib.suppress(clients[0].exceptions.ValidationException):  # unless the copy has already finished
-        clients[0].delete_cluster(identifier=copies[0]["identifier"])
-    clients[1].get_waiter("cluster_active").wait(identifier=copies[1]["identifier"], WaiterConfig=QUICKLY)
-    assert fleet.run(1, copies[1], "TABLE t") == [(1,)]
+    with contextlib.suppress(clients[0].exceptions.ValidationException):  # unless the clone has already finished
+        clients[0].delete_cluster(identifier=clones[0]["identifier"])
+    clients[1].get_waiter("cluster_active").wait(identifier=clones[1]["identifier"], WaiterConfig=QUICKLY)
+    assert fleet.run(1, clones[1], "TABLE t") == [(1,)]

@@ -153,10 +153,10 @@ def test_a_full_disk_ends_a_storage_node_only_while_the_members_have_all_rows() 
         assert (STORES[0] in new.extras) == (layout != "full")
 
 
-def test_each_share_of_a_copy_has_one_host_with_room_in_its_own_region() -> None:
+def test_each_share_of_a_clone_has_one_host_with_room_in_its_own_region() -> None:
     founded, fleet = Placement("c", (FULL,) * 3, MEMBERS[:1]), capacity(ea2=Disk(10, 1000))
-    for size_bytes, copy_count in ((2000, 1), (1100, 2)):
-        assert with_storage(founded, RangeSource(1, size_bytes, 50), fleet, copy_count) is None
+    for size_bytes, replica_count in ((2000, 1), (1100, 2)):
+        assert with_storage(founded, RangeSource(1, size_bytes, 50), fleet, replica_count) is None
     new = with_storage(founded, RangeSource(1, 1000, 50), fleet, 2)
     assert new is not None
     assert (new.layout, new.nodes[0].has_tables, new.source) == ("ranged", False, RangeSource(1, 1000, 4))

@@ -154,8 +154,8 @@ def test_clusters_outlive_the_system_cluster(tmp_path: Path) -> None:
         boreal("fleet", "recover", "--yes", "--config", fleet.config(1))
         fleet.start(1)
         point = {"sourceClusterIdentifier": cluster["identifier"], "target": {"timestamp": time.time()}}
-        copy = fleet.client().create_cluster(source={"pointInTime": point})  # although repairs are paused
-        fleet.client().get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
+        clone = fleet.client().create_cluster(source={"pointInTime": point})  # although repairs are paused
+        fleet.client().get_waiter("cluster_active").wait(identifier=clone["identifier"], WaiterConfig=QUICKLY)
         for name in lost:
             boreal("fleet", "drain", name, "--data", fleet.data(2))
         fleet.settle()
@@ -165,7 +165,7 @@ def test_clusters_outlive_the_system_cluster(tmp_path: Path) -> None:
         assert fleet.run(4, cluster, "TABLE t") == [(1,)]
 
 
-def test_a_plain_service_joins_and_its_copies_are_replicated(tmp_path: Path) -> None:
+def test_a_plain_service_joins_and_its_clones_are_replicated(tmp_path: Path) -> None:
     with Service(tmp_path / "1") as plain:
         old, key = plain.client().create_cluster(tags={"a": "b"}), plain.key
         with plain.connect(old) as connection:  # large enough for a Raft snapshot
@@ -173,13 +173,13 @@ def test_a_plain_service_joins_and_its_copies_are_replicated(tmp_path: Path) -> 
     with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3) as fleet:
         dsql, point = fleet.client(key=key), {"sourceClusterIdentifier": old["identifier"]}
         assert dsql.get_cluster(identifier=old["identifier"])["tags"] == {"a": "b"}
-        copy = dsql.create_cluster(source={"pointInTime": {**point, "target": {"timestamp": time.time()}}})
-        dsql.get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
+        clone = dsql.create_cluster(source={"pointInTime": {**point, "target": {"timestamp": time.time()}}})
+        dsql.get_waiter("cluster_active").wait(identifier=clone["identifier"], WaiterConfig=QUICKLY)
         dsql._serializer = dsql._serializer._serializer  # boto3's validator requires a target
         branch = dsql.create_cluster(source={"pointInTime": point})
         dsql.get_waiter("cluster_active").wait(identifier=branch["identifier"], WaiterConfig=QUICKLY)
         fleet.destroy(1)
-        for each in (old, copy, branch):
+        for each in (old, clone, branch):
             assert fleet.run(2, each, "SELECT count(*) FROM t") == [(20000,)]
 
 
@@ -255,7 +255,7 @@ def test_members_agree_on_commits_although_their_hosts_have_other_settings(tmp_p
         assert [fleet.run(number, cluster, "TABLE t") for number in range(3)] == [[(1,)]] * 3
 
 
-def test_slow_copies_do_not_delay_repairs(tmp_path: Path) -> None:
+def test_slow_clones_do_not_delay_repairs(tmp_path: Path) -> None:
     with Fleet(tmp_path, *[EAST] * 4) as fleet:
         source = fleet.client().create_cluster()
         fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
@@ -278,25 +278,25 @@ def test_a_drained_host_stays_drained_when_another_restarts(tmp_path: Path) -> N
             assert [each.host.name for each in fleet.status().hosts if each.host.is_draining] == [fleet.name(drained)]
 
 
-def test_a_copy_that_loses_its_second_member_fails_and_releases_its_hosts(tmp_path: Path) -> None:
+def test_a_clone_that_loses_its_second_member_fails_and_releases_its_hosts(tmp_path: Path) -> None:
     with Fleet(tmp_path, *[EAST] * 4) as fleet:
         source = fleet.client().create_cluster()
         fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
         founder = fleet.nodes_of(source)[0][0]
         with fleet.branches_blocked(founder, source):
-            copy = fleet.branch(source)
-            obstacles = {number: fleet.data(number) / "clusters" / copy["identifier"] for number in fleet.services}
+            clone = fleet.branch(source)
+            obstacles = {number: fleet.data(number) / "clusters" / clone["identifier"] for number in fleet.services}
             for number in obstacles.keys() - {founder}:
                 obstacles[number].touch()
-        until(lambda: len(fleet.nodes_of(copy)) == 3)
-        _, (second, _), (third, _) = fleet.nodes_of(copy)
+        until(lambda: len(fleet.nodes_of(clone)) == 3)
+        _, (second, _), (third, _) = fleet.nodes_of(clone)
         obstacles[second].unlink()
-        until(lambda: (second, "member") in fleet.nodes_of(copy))
+        until(lambda: (second, "member") in fleet.nodes_of(clone))
         name = fleet.name(second)
         fleet.destroy(second)
         obstacles[third].unlink()
         fleet.drain(name)
-        until(lambda: fleet.client().get_cluster(identifier=copy["identifier"])["status"] == "FAILED")
+        until(lambda: fleet.client().get_cluster(identifier=clone["identifier"])["status"] == "FAILED")
         fleet.settle()
         until(lambda: not obstacles[founder].exists())
 
@@ -319,19 +319,19 @@ def test_a_deletion_reaches_a_host_that_crashed_during_the_adoption(tmp_path: Pa
         until(lambda: not record.parent.exists())
 
 
-def test_a_copy_is_not_made_from_a_damaged_member(tmp_path: Path) -> None:
+def test_a_clone_is_not_made_from_a_damaged_member(tmp_path: Path) -> None:
     with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3, host_lost_seconds=3600) as fleet:
         source = fleet.client().create_cluster()
         fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
         (damaged, _), (other, _), _ = fleet.nodes_of(source)
         fleet.sleep()
         (path := fleet.data(damaged) / "clusters" / source["identifier"] / "data/journal/identity").unlink()
-        path.mkdir()  # A member with a corrupt file could be replaced before the copy begins.
+        path.mkdir()  # A member with a corrupt file could be replaced before the clone begins.
         until(lambda: fleet.run(other, source, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
-        copy = fleet.branch(source)
-        assert fleet.nodes_of(copy)[0][0] != damaged
-        fleet.client().get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY)
-        assert fleet.run(damaged, copy, "TABLE t") == [(1,)]
+        clone = fleet.branch(source)
+        assert fleet.nodes_of(clone)[0][0] != damaged
+        fleet.client().get_waiter("cluster_active").wait(identifier=clone["identifier"], WaiterConfig=QUICKLY)
+        assert fleet.run(damaged, clone, "TABLE t") == [(1,)]
 
 
 def test_the_sessions_of_a_replaced_member_hold_nothing(tmp_path: Path) -> None:

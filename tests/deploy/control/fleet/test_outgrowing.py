@@ -113,10 +113,10 @@ class Site:
         assert self.run(CHECKSUM, cluster) == [(self.row_count, self.checksum)]
         self.wait(f"the checksum matches {what}")
 
-    def await_copy(self, copy: Described) -> None:
-        dsql, name = self.fleet.client(), copy["identifier"]
+    def await_clone(self, clone: Described) -> None:
+        dsql, name = self.fleet.client(), clone["identifier"]
         self.wait("copied", lambda: dsql.get_cluster(identifier=name)["status"] != "CREATING")
-        assert self.fleet.placement_of(0, copy).layout == "ranged"
+        assert self.fleet.placement_of(0, clone).layout == "ranged"
 
     def sleep(self) -> None:
         self.fleet.sleep()
@@ -126,7 +126,7 @@ class Site:
         self.check("after sleep")
 
     def branch(self) -> None:
-        self.await_copy(branch := self.fleet.branch(self.cluster))
+        self.await_clone(branch := self.fleet.branch(self.cluster))
         self.check("in a branch", branch)
         self.run("DELETE FROM bulk WHERE id = 1", branch)
         assert self.run("SELECT id FROM bulk WHERE id = 1") == [(1,)]
@@ -161,7 +161,7 @@ class Site:
         destroy(fleet)
         boreal("fleet", "restore", fleet.root / "archive", "--key", key, "--config", fleet.config(0))
         fleet.start(*range(len(fleet.regions)))
-        self.await_copy(self.cluster)
+        self.await_clone(self.cluster)
         self.check("after the loss of the fleet")
 
 
@@ -342,7 +342,7 @@ def test_a_tenant_grows_and_keeps_its_features(public_path: Path, regions: list[
         lose_all_storage_nodes(site, peer)
         if OHIO in regions:
             restart_a_voter(site, peer)
-        site.await_copy(branch := site.fleet.branch(site.cluster))
+        site.await_clone(branch := site.fleet.branch(site.cluster))
         site.check("in a branch", branch)
 
 
@@ -352,7 +352,7 @@ def test_the_storage_nodes_of_a_tenant_upload_its_ranges(
     monkeypatch.setattr(fleets, "Service", partial(Service, log_level="info"))
     with tenant_site(public_path, [EAST] * 3) as (site, peer):
         grow_within_a_share(site, peer)
-        site.await_copy(branch := site.fleet.branch(site.cluster))  # which needs a base snapshot by range
+        site.await_clone(branch := site.fleet.branch(site.cluster))  # which needs a base snapshot by range
         site.check("in a branch", branch)
         files = list((site.fleet.root / "archive/fleet").glob("*/files/*"))
         assert {file.suffix for file in files} == {".age"}

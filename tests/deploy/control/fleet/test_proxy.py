@@ -74,7 +74,7 @@ def test_a_restarted_host_takes_no_proxied_client_before_it_knows_of_revocations
 
 
 @pytest.mark.parametrize("outcome", ["ended", "unchanged", "no quorum", "full disk", "silent"])
-def test_clients_of_a_copy_share_one_read_of_the_state_and_wait_for_a_limited_time(
+def test_clients_of_a_clone_share_one_read_of_the_state_and_wait_for_a_limited_time(
     outcome: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(proxy, "CONNECT_SECONDS_MAX", 0.05 if outcome == "silent" else 600)

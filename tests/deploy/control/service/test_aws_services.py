@@ -203,8 +203,8 @@ def test_a_cluster_s_account_sees_the_calls_of_others(service: Service) -> None:
     foreign.get_cluster(identifier=name)
     foreign.update_cluster(identifier=name, deletionProtectionEnabled=False)
     refused("AccessDeniedException", "", foreign.delete_cluster, identifier=name)
-    copy = cluster(Source={"PointInTime": {"SourceClusterIdentifier": name}})
-    stacks.create_stack(StackName="s", TemplateBody=template(A=copy))
+    clone = cluster(Source={"PointInTime": {"SourceClusterIdentifier": name}})
+    stacks.create_stack(StackName="s", TemplateBody=template(A=clone))
     ended(stacks, "s", "ROLLBACK_COMPLETE")
     for each in (trail, foreign_trail):
         found = [one for one in events(each, EventSource="dsql.amazonaws.com") if "7" * 12 in one["CloudTrailEvent"]]

@@ -211,9 +211,9 @@ def test_backups_obey_accounts_policies_and_erasure(tmp_path: Path) -> None:
         with pytest.raises(ClientError, match="erased"):
             restore(service, point)
         run(service, cluster, "INSERT INTO t VALUES ('last')")
-        copy = restore(service, last := delete(service, cluster))
-        assert run(service, copy, "TABLE t") == [("last",)]
-        assert "private" not in str(run(service, copy, "TABLE sys.journal"))
+        clone = restore(service, last := delete(service, cluster))
+        assert run(service, clone, "TABLE t") == [("last",)]
+        assert "private" not in str(run(service, clone, "TABLE sys.journal"))
         for each in (point, last):
             client.delete_recovery_point(**each)
         target = DirectoryTarget(tmp_path / "target")
@@ -229,8 +229,8 @@ def test_an_isolated_account_restores_an_encrypted_cluster(tmp_path: Path) -> No
         with Service(disk.path, **settings) as service:
             cluster = service.client().create_cluster(kmsEncryptionKey=key)
             run(service, cluster, f"CREATE TABLE t AS SELECT '{mark}'")
-            copy = restore(service, delete(service, cluster))
-            assert (run(service, copy, "TABLE t"), copy["encryptionDetails"]["kmsKeyArn"]) == ([(mark,)], key)
+            clone = restore(service, delete(service, cluster))
+            assert (run(service, clone, "TABLE t"), clone["encryptionDetails"]["kmsKeyArn"]) == ([(mark,)], key)
             assert not disk.readable([mark])
 
 
@@ -245,7 +245,7 @@ def test_boto3_backs_up_and_restores_a_multi_region_cluster(tmp_path: Path) -> N
         fleet.run(1, second, "INSERT INTO t VALUES (2)")
         for each, count in ((point, 1), (delete(service, first), 2)):
             began = time.monotonic()
-            copy = restore(service, each, peerRegion=json.dumps([OHIO]), witnessRegion=WEST)
+            clone = restore(service, each, peerRegion=json.dumps([OHIO]), witnessRegion=WEST)
             print(f"the restore job took {time.monotonic() - began:.1f} s")
-            assert fleet.run(0, copy, "SELECT count(*) FROM t") == [(count,)]
-            assert fleet.hosts_of(copy["identifier"]) == {0, 1, 2}
+            assert fleet.run(0, clone, "SELECT count(*) FROM t") == [(count,)]
+            assert fleet.hosts_of(clone["identifier"]) == {0, 1, 2}

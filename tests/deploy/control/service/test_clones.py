@@ -1,6 +1,6 @@
 """A cluster made from a past time of another one holds exactly the transactions up to that time.
 
-Method: boto3 and psycopg against a real service. Retention of a day cannot be waited for, so the copy of a journal
+Method: boto3 and psycopg against a real service. Retention of a day cannot be waited for, so the clone of a journal
 whose start has been removed is tested on a node in this process.
 """
 
@@ -49,7 +49,7 @@ def wait(dsql: Dsql, cluster: dict[str, Any]) -> dict[str, Any]:
 
 @pytest.mark.timeout(600)
 def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
-    """The service is killed while it makes the copy."""
+    """The service is killed while it makes the clone."""
     receiver = Receiver()
     store, old = ClusterStore(ServiceSettings(data_directory=str(tmp_path / "service"))), {"identifier": "o" * 26}
     month_old = Cluster(**old, account="0" * 12, recovery_days=3, recoverable_since=time.time() - 30 * 86_400)
@@ -67,7 +67,7 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
             connection.execute("INSERT INTO t VALUES (10)")
             connection.execute("DROP TABLE t")
         data = service.directory / "clusters" / original["identifier"] / "data"
-        with keep_awake(data), borrow_checkpoint(data, oldest=True):  # no copy can proceed while this is lent
+        with keep_awake(data), borrow_checkpoint(data, oldest=True):  # no clone can proceed while this is lent
             recovered, unwanted = (
                 dsql.create_cluster(source=source(original, before), deletionProtectionEnabled=False) for _ in range(2)
             )
@@ -124,7 +124,7 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_a_copy_survives_a_crash_of_its_source(tmp_path: Path) -> None:
+def test_a_clone_survives_a_crash_of_its_source(tmp_path: Path) -> None:
     with Service(tmp_path) as service:
         dsql = service.client()
         original = dsql.create_cluster()
@@ -139,7 +139,7 @@ def test_a_copy_survives_a_crash_of_its_source(tmp_path: Path) -> None:
         with borrow_checkpoint(data, oldest=True):
             count = descriptors()
             created = dsql.create_cluster(source=source(original, datetime.now(UTC)))
-            while descriptors() <= count:  # until the copy has asked for the base snapshot
+            while descriptors() <= count:  # until the clone has asked for the base snapshot
                 time.sleep(0.05)
             os.kill(pid, signal.SIGKILL)
         assert wait(dsql, created)["status"] == "ACTIVE"
@@ -147,7 +147,7 @@ def test_a_copy_survives_a_crash_of_its_source(tmp_path: Path) -> None:
             assert connection.execute("TABLE t").fetchall() == [(1,)]
 
 
-def test_no_copy_is_made_of_a_source_that_has_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_clone_is_made_of_a_source_that_has_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its event log may lack acknowledged commits until it has run again."""
     with contextlib.ExitStack() as node:
         node.enter_context(running(tmp_path / "source", crash=True))
@@ -158,15 +158,15 @@ def test_no_copy_is_made_of_a_source_that_has_stopped(tmp_path: Path, monkeypatc
 
         monkeypatch.setattr(clone_process, "BackupWriter", writer_then_crash)
         with pytest.raises(ControlError):
-            create_clone(CloneOrder(f"{tmp_path}/source", 1 << 61, f"{tmp_path}/scratch", f"{tmp_path}/copy", 1 << 20))
+            create_clone(CloneOrder(f"{tmp_path}/source", 1 << 61, f"{tmp_path}/scratch", f"{tmp_path}/clone", 1 << 20))
 
 
-def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_clone_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "CHECK_SECONDS", 0.2)
     monkeypatch.setattr(create, "BEHIND_SECONDS_MAX", 30.0)
     written, directory = Written(), tmp_path / "source"
 
-    def copy_at(name: str, seconds: float) -> None:
+    def clone_at(name: str, seconds: float) -> None:
         create_clone(
             CloneOrder(
                 str(directory), round(seconds * 1e6), f"{tmp_path}/{name}-scratch", f"{tmp_path}/{name}", 1 << 20
@@ -180,21 +180,21 @@ def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeyp
         at = time.time()
         with connect(node) as connection:
             connection.execute("drop table t")
-        copy_at("copy", at)
+        clone_at("clone", at)
         with pytest.raises(Unreachable):
-            copy_at("early", too_early)
+            clone_at("early", too_early)
         assert node.retention is not None
         assert node.retention._limits.age_us == 86_400_000_000
         with borrow_checkpoint(directory, oldest=True) as path, contextlib.closing(open_base(path)) as base:
             start_us = base.frontier.commit_ts
-        copy_at("start", start_us / 1e6)
-    with running(tmp_path / "copy") as node:
+        clone_at("start", start_us / 1e6)
+    with running(tmp_path / "clone") as node:
         written.check(node)
 
     directory = tmp_path / "start"  # its journal has no events
     with running(directory) as node, connect(node) as connection:
         rows = connection.execute("TABLE t ORDER BY i").fetchall()
-        copy_at("second", time.time())
+        clone_at("second", time.time())
     with running(tmp_path / "second") as node, connect(node) as connection:
         assert connection.execute("TABLE t ORDER BY i").fetchall() == rows != []
         connection.execute("DELETE FROM t")

@@ -47,9 +47,9 @@ def test_customer_managed_key(tmp_path_factory: pytest.TempPathFactory) -> None:
         (top / "away").rename(file)
         eventually(lambda: time.time() > seconds)
         point = {"sourceClusterIdentifier": identifier, "target": {"timespec": {"seconds": seconds}}}
-        copy = dsql.create_cluster(source={"pointInTime": point})
-        assert copy["encryptionDetails"] == details
-        dsql.get_waiter("cluster_active").wait(identifier=copy["identifier"], WaiterConfig=QUICKLY | {"Delay": 1})
-        with service.connect(copy) as connection:
+        clone = dsql.create_cluster(source={"pointInTime": point})
+        assert clone["encryptionDetails"] == details
+        dsql.get_waiter("cluster_active").wait(identifier=clone["identifier"], WaiterConfig=QUICKLY | {"Delay": 1})
+        with service.connect(clone) as connection:
             assert connection.execute("SELECT * FROM t").fetchall() == [(MARK,)]
         assert not disk.readable([MARK])

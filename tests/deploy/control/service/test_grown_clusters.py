@@ -1,4 +1,4 @@
-"""A host's quotas and copies do not assume that a cluster is one node with all tables. Method: made-up reports."""
+"""A host's quotas and clones do not assume that a cluster is one node with all tables. Method: made-up reports."""
 
 from __future__ import annotations
 

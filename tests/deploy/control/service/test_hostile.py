@@ -38,25 +38,25 @@ CLUSTER = Cluster(identifier=NAME, account="0" * 12, deletion_protection=False, 
 ADMIN = Caller(AccessKey("id", "secret", f"arn:aws:iam::{'0' * 12}:user/admin", ("dsql:*",), 0), "127.0.0.1")
 
 
-def copy_request() -> model.CreateCluster:
+def clone_request() -> model.CreateCluster:
     target = model.PointInTimeTarget(time.time() - 1)
     return model.CreateCluster(source=model.ClusterSource(model.PointInTimeSource(NAME, target)))
 
 
-def test_a_copy_is_no_way_around_a_policy(tmp_path: Path) -> None:
-    async def copy_under(denied: str) -> dict[str, Any]:
+def test_a_clone_is_no_way_around_a_policy(tmp_path: Path) -> None:
+    async def clone_under(denied: str) -> dict[str, Any]:
         settings = ServiceSettings(data_directory=str(tmp_path))
         store = ClusterStore(settings)
         policy = f'{{"Statement": {{"Effect": "Deny", "Principal": "*", "Action": {denied}, "Resource": "*"}}}}'
         await store.save(replace(CLUSTER, policy=policy))
-        return await Operations(settings, store, Mock()).call(copy_request(), ADMIN)
+        return await Operations(settings, store, Mock()).call(clone_request(), ADMIN)
 
     with pytest.raises(model.ApiError, match="not authorized to perform: dsql:DeleteClusterPolicy"):
-        asyncio.run(copy_under('["dsql:DbConnect*", "dsql:*ClusterPolicy"]'))
-    assert asyncio.run(copy_under('"dsql:DbConnect*"'))["status"] == "CREATING"
+        asyncio.run(clone_under('["dsql:DbConnect*", "dsql:*ClusterPolicy"]'))
+    assert asyncio.run(clone_under('"dsql:DbConnect*"'))["status"] == "CREATING"
 
 
-def test_a_copy_that_waits_for_its_peers_is_no_way_around_a_later_policy(tmp_path: Path) -> None:
+def test_a_clone_that_waits_for_its_peers_is_no_way_around_a_later_policy(tmp_path: Path) -> None:
     async def peer_under(denied: str) -> None:
         settings = ServiceSettings(data_directory=str(tmp_path), fleet_host="127.0.0.1")
         store = ClusterStore(settings)
@@ -89,13 +89,13 @@ def test_a_repeated_creation_is_no_way_around_a_later_policy(tmp_path: Path) -> 
     asyncio.run(repeat())
 
 
-def test_a_source_is_not_deleted_while_its_copy_is_being_recorded(tmp_path: Path) -> None:
+def test_a_source_is_not_deleted_while_its_clone_is_being_recorded(tmp_path: Path) -> None:
     async def race() -> None:
         settings = ServiceSettings(data_directory=str(tmp_path))
         store = ClusterStore(settings)
         await store.save(CLUSTER)
         operations = Operations(settings, store, Mock())
-        calls = (operations.call(each, ADMIN) for each in (copy_request(), model.DeleteCluster(NAME)))
+        calls = (operations.call(each, ADMIN) for each in (clone_request(), model.DeleteCluster(NAME)))
         created, deleted = await asyncio.gather(*calls, return_exceptions=True)
         assert isinstance(created, dict)
         assert "still CREATING" in str(deleted)

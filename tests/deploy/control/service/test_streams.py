@@ -210,7 +210,7 @@ def test_commands_and_a_target_that_appears_late(service: Service) -> None:
 
 
 @pytest.mark.release
-def test_failures_sleep_and_crashes_lose_nothing_and_a_copy_sends_nothing(tmp_path: Path, aws: Aws) -> None:
+def test_failures_sleep_and_crashes_lose_nothing_and_a_clone_sends_nothing(tmp_path: Path, aws: Aws) -> None:
     with Service(tmp_path, idle_seconds=0.5, **ALLOWED) as service:
         dsql = service.client()
         target = Target(cluster := dsql.create_cluster())
@@ -231,11 +231,11 @@ def test_failures_sleep_and_crashes_lose_nothing_and_a_copy_sends_nothing(tmp_pa
         target.await_rows(*range(1, 1201))
         branch = {"pointInTime": {"sourceClusterIdentifier": cluster["identifier"]}}
         for origin in (source(cluster, datetime.now(UTC)), branch):
-            copy = wait(dsql, service.client(parameter_validation=False).create_cluster(source=origin))
-            assert not dsql.list_streams(clusterIdentifier=copy["identifier"])["streams"]
-            until(lambda copy=copy: not run(service, copy, SLOTS))
-            (other := Target(copy)).attach(dsql)
-            run(service, copy, "INSERT INTO t VALUES (-1)")
+            clone = wait(dsql, service.client(parameter_validation=False).create_cluster(source=origin))
+            assert not dsql.list_streams(clusterIdentifier=clone["identifier"])["streams"]
+            until(lambda clone=clone: not run(service, clone, SLOTS))
+            (other := Target(clone)).attach(dsql)
+            run(service, clone, "INSERT INTO t VALUES (-1)")
             assert other.await_rows(-1) == {-1}
         run(service, cluster, "INSERT INTO t VALUES (0)")
         assert -1 not in target.await_rows(0)

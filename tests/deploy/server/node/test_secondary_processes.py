@@ -350,22 +350,22 @@ def test_no_value_repeats_while_a_sequence_is_altered(each: list[Connection]) ->
 
 
 @pytest.mark.parametrize("command", ["branch", pytest.param("restore", marks=pytest.mark.release)])
-def test_a_copy_has_no_leases_or_locks_of_its_source(
+def test_a_clone_has_no_leases_or_locks_of_its_source(
     node: Server, each: list[Connection], tmp_path: Path, command: str
 ) -> None:
     for number, one in enumerate(each):
         one.execute("SELECT pg_advisory_lock(28, %s)", [number])
-    copy = Server(tmp_path, processes="2")
+    clone = Server(tmp_path, processes="2")
     if command == "branch":
-        boreal("data", "branch", copy.data, "--from", node.data)
+        boreal("data", "branch", clone.data, "--from", node.data)
     else:
         boreal("data", "backup", tmp_path / "backup", "--data", node.data)
-        boreal("data", "restore", tmp_path / "backup", "--data", copy.data)
+        boreal("data", "restore", tmp_path / "backup", "--data", clone.data)
     for _ in range(1 if command == "branch" else 2):
-        with copy, sessions(copy, 2) as opened:
+        with clone, sessions(clone, 2) as opened:
             for one, number in itertools.product(opened, range(COUNT)):
                 assert value(one, "SELECT pg_try_advisory_xact_lock(28, %s)", number)
-    assert "Traceback" not in copy.log.read_text()
+    assert "Traceback" not in clone.log.read_text()
 
 
 def test_open_transactions_are_known_to_every_process(each: list[Connection]) -> None:

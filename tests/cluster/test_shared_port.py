@@ -1,4 +1,4 @@
-"""Several gateway processes can share one port on a host, as docs/guides/deploy.md describes.
+"""Several SQL nodes can share one port on a host, as docs/guides/deploy.md describes.
 
 Method: run a voting member and a non-voting replica as real processes. The kernel chooses which one accepts each
 psycopg connection. Every connection must see the rows inserted through all connections, regardless of the process that

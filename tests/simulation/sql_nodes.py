@@ -1,4 +1,4 @@
-"""A node's gateway in the simulation, with a real storage view, sessions and connection class on a simulated stream.
+"""A SQL node in the simulation, with a real storage view, sessions and connection class on a simulated stream.
 
     client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Services ─▶ StorageView (RocksDB), Replica
 
@@ -52,7 +52,7 @@ FRAGMENT_BYTES = 900
 
 @contextmanager
 def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
-    """Patch the gateway to measure statement time slices in virtual time and to use small size limits.
+    """Patch the frontend to measure statement time slices in virtual time and to use small size limits.
 
     The large-transaction threshold and the index build batches are reduced to match the simulation's small logs.
     """
@@ -112,8 +112,8 @@ async def serve_sql(node: SimulatedNode, services: Services, registry: CancelReg
     await node.cluster.network.of(node.name).listen(accept, node.name, SQL_PORT, None)
 
 
-class Gateways:
-    """The gateways and storage views of a cluster.
+class SqlNodes:
+    """The SQL services and storage views of a cluster.
 
     Args:
         cluster: The cluster on whose nodes they run.
@@ -125,10 +125,10 @@ class Gateways:
         self._directory = directory
         self._chance = Random(f"{cluster.seed}/views")
         self.views: dict[str, StorageView] = {}
-        self._gateways: dict[str, Services] = {}
+        self._services: dict[str, Services] = {}
 
     def start(self, node: SimulatedNode) -> None:
-        """Start the storage view and gateway. Call this in the node's process once its replica is serving."""
+        """Start the storage view and SQL services. Call this in the node's process once its replica is serving."""
         replica = node.replica
         assert replica is not None
         path = self._path(node)
@@ -169,7 +169,7 @@ class Gateways:
             later=loop.call_later,
             monotonic=loop.time,
         )
-        services = self._gateways[node.name] = Services(backend, NodeOptions(), WorkerPool(), None)
+        services = self._services[node.name] = Services(backend, NodeOptions(), WorkerPool(), None)
 
         async def listen() -> None:
             await serve_sql(node, services, CancelRegistry(node.number))
@@ -201,7 +201,7 @@ class Gateways:
     @property
     def has_jobs(self) -> bool:
         """Return whether any node knows of an unfinished index build."""
-        return any(not job.is_over for name in self.views for job, _ in self._gateways[name].index_builds.jobs())
+        return any(not job.is_over for name in self.views for job, _ in self._services[name].index_builds.jobs())
 
     def problems(self) -> list[str]:
         """Compare each storage view with a fresh replay of the event log, and return the problems found."""
@@ -214,16 +214,16 @@ class Gateways:
             if node.name not in self.views:
                 found.append(f"{node.name} has no view")
                 continue
-            if owners := [each.txid for each in self._gateways[node.name].region_locks.owners() if each.process_id]:
+            if owners := [each.txid for each in self._services[node.name].region_locks.owners() if each.process_id]:
                 found.append(f"{node.name} keeps the locks of ended transactions of other nodes: {owners}")
-            manager = self._gateways[node.name].cluster_manager
+            manager = self._services[node.name].cluster_manager
             if manager.leases.transactions or any(
                 peer.owners or link in dict(manager._needs.keys())
                 for link, peer in manager._peers.items()
                 if link in manager._members
             ):
                 found.append(f"{node.name} keeps the locks or recalls of ended transactions between regions")
-            for leases in self._gateways[node.name].region_locks._held.values():
+            for leases in self._services[node.name].region_locks._held.values():
                 if any(cast("RemoteLocks", each)._requester.process_id for each in (*leases.users, *leases.unreported)):
                     found.append(f"{node.name} counts ended transactions among the users of its leases")
             events: list[Event] = list(node.replica.events.read(1))
