@@ -168,7 +168,8 @@ def finish_hypothetical(
     accumulator = create()
     previous: Any = gathered
     for count, (key, _) in enumerate(rows):
-        if key > wanted if reverse else key < wanted:
+        below = key > wanted if reverse else key < wanted
+        if below:
             accumulator.add(-1, key != previous)
         else:
             accumulator.add(0 if key == wanted else 1, key != previous)

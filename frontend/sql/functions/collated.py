@@ -107,7 +107,8 @@ def _comparison(symbol: str, signature: str, collator: Collator, type_oid: int) 
     compare, test = collator.compare(type_oid), comparison_operators.OPERATORS[symbol]
     if "(record" in signature:
         return ScalarImplementation(comparison_operators.of_records(test, collator.order_key(type_oid)), context=True)
-    inline = f"compare({{0}}, {{1}}) {'==' if symbol == '=' else '!=' if symbol == '<>' else symbol} 0"
+    python_symbol = {"=": "==", "<>": "!="}.get(symbol, symbol)
+    inline = f"compare({{0}}, {{1}}) {python_symbol} 0"
     return ScalarImplementation(lambda left, right: test(compare(left, right), 0), inline, {"compare": compare})
 
 

@@ -148,12 +148,15 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
     """Register the function for one operator and pair of types. Unsupported types are skipped."""
     compare = OPERATORS[symbol]
     pair = {left, right}
+
+    # The first case that fits applies, so the special ones precede the general. The most common types get an `inline`
+    # template, which generated code evaluates without a call.
     if pair == {oids.TID} and symbol not in ("=", "<>"):
         scalar(name)(tids.ordering(compare))
     elif any(pair <= group for group in _PLAIN_GROUPS):
         template = f"({{0}} {_PYTHON[symbol]} {{1}})"
         scalar(name, inline=template)(compare)
-    elif pair <= _FLOATS:
+    elif pair <= _FLOATS:  # Unlike in Python, NaN equals itself and is greater than all numbers.
         scalar(name, inline=_FLOAT_TEMPLATES[symbol])(_by_key(compare, float_key))
     elif pair == {oids.NUMERIC}:
         if symbol in ("=", "<>"):
@@ -161,10 +164,10 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
         else:
             function = numeric_compare(symbol)
             scalar(name, inline="numeric_compare({0}, {1})", names={"numeric_compare": function})(function)
-    elif pair == {oids.BPCHAR}:
+    elif pair == {oids.BPCHAR}:  # Trailing spaces are not significant.
         template = f'({{0}}.rstrip(" ") {_PYTHON[symbol]} {{1}}.rstrip(" "))'
         scalar(name, inline=template)(_by_key(compare, bpchar_key))
-    elif pair == {oids.JSONB} and symbol in ("=", "<>"):
+    elif pair == {oids.JSONB} and symbol in ("=", "<>"):  # Equality is cheaper to test than order.
         scalar(name)(jsonb_equal if symbol == "=" else lambda one, other: not jsonb_equal(one, other))
     elif pair == {oids.JSONB}:
         scalar(name)(lambda one, other: compare(compare_jsonb(one, other), 0))
@@ -175,6 +178,7 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
     elif pair == {oids.RECORD}:
         scalar(name, context=True)(of_records(compare))
     elif left == right and left in _POLYMORPHIC:
+        # These get their key when the actual type is known.
         is_of_ranges = symbol in ("=", "<>") and left != oids.ANYARRAY and left != oids.RECORD
         scalar(name, typed=True)(_polymorphic(compare, hash_key if is_of_ranges else sort_key))
 
@@ -329,7 +333,9 @@ def _pair_key(left: int, right: int) -> Callable[[Any], Any] | None | bool:
 
 
 def _register_others() -> None:
+    """Register the btree comparison functions, and the `larger` and `smaller` functions behind max and min."""
     for proc in procs.all_procs():
+        # The functions are recognized in pg_proc by name and type. One that already has an implementation keeps it.
         if len(proc.argument_types) != 2 or proc.kind != "f":
             continue
         signature = procs.signature_of(proc)
@@ -338,6 +344,8 @@ def _register_others() -> None:
         is_choice = proc.name.endswith(("larger", "smaller")) and left == right == proc.result_type
         if not (is_comparison or is_choice) or signature in SCALARS:
             continue
+
+        # Records, polymorphic types and mixed datetime types cannot be compared by a key that is fixed now.
         if is_comparison and left == right == oids.RECORD:
             scalar(signature, context=True)(of_records(three_way))
             continue
@@ -350,8 +358,9 @@ def _register_others() -> None:
         if {left, right} <= _DATETIME_TYPES and left != right:
             _register_datetime_comparison(signature, three_way, left, right)
             continue
+
         key = _pair_key(left, right)
-        if isinstance(key, bool):
+        if isinstance(key, bool):  # The types have no common key, so the function stays unimplemented.
             continue
         if is_comparison:
             scalar(signature)(three_way if key is None else _by_key(three_way, key))
@@ -362,7 +371,8 @@ def _register_others() -> None:
 def _choice(key: Callable[[Any], Any] | None, larger: bool) -> Callable[[Any, Any], Any]:
     def choose(left: Any, right: Any) -> Any:
         one, two = (left, right) if key is None else (key(left), key(right))
-        return left if (one > two if larger else one < two) else right
+        is_left = one > two if larger else one < two
+        return left if is_left else right
 
     return choose
 

@@ -32,7 +32,9 @@ def _datetime_keys(key_type: int, value_type: int, context: Context, value: int)
     if key_type == oids.TIMESTAMPTZ:
         return (value,)
     if is_infinite_timestamp(value):
-        return (value if key_type == oids.TIMESTAMP else DATE_INFINITY if value > 0 else DATE_NEGATIVE_INFINITY,)
+        if key_type == oids.TIMESTAMP:
+            return (value,)
+        return (DATE_INFINITY if value > 0 else DATE_NEGATIVE_INFINITY,)
     local = [value]
     if value_type == oids.TIMESTAMPTZ:
         # Near a change of the UTC offset, local times are not ordered like the instants that they represent.

@@ -114,6 +114,7 @@ def satisfies_hash_partition(
     argument_types: Sequence[int],
 ) -> bool:
     """Check whether a key of the hash partitioned table `oid` belongs to the partition with this bound."""
+    # The function is not strict, because a key may contain NULL.
     if oid is None or modulus is None or remainder is None:
         return False
     if modulus <= 0:
@@ -122,12 +123,16 @@ def satisfies_hash_partition(
         raise SqlError("22023", "remainder for hash partition must be an integer value greater than or equal to zero")
     if remainder >= modulus:
         raise SqlError("22023", "remainder for hash partition must be less than modulus")
+
     table = context.catalog.objects.get(oid)
     key = table.partition_key if isinstance(table, Table) else None
     if key is None or key.strategy != "h":
+        # System relations are not in the catalog.
         if (relation := table if isinstance(table, Relation) else find_by_oid(oid)) is None:
             raise SqlError("XX000", f"could not open relation with OID {oid}")
         raise SqlError("22023", f'"{relation.name}" is not a hash partitioned table')
+
+    # The values are declared as "any", so the binder has neither counted nor converted them.
     if len(values) != len(key.parts):
         counts = f"({len(key.parts)}) does not match number of partition keys provided ({len(values)})"
         raise SqlError("22023", f"number of partitioning columns {counts}")

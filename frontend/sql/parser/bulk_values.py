@@ -186,6 +186,7 @@ def _split_list(text: str, start: int) -> tuple[_Shape, list[str], list[str], in
 
 def _shape_of(pieces: Sequence[str]) -> _Shape | None:
     """Return the shape of the first row of a split text. Return None if it is incomplete, unusual or has no value."""
+    # `pieces` has a separator at every third place, each followed by a value. The row ends where its bracket closes.
     separators: list[str] = []
     depths: list[int] = []
     depth = 0
@@ -201,10 +202,14 @@ def _shape_of(pieces: Sequence[str]) -> _Shape | None:
         depths.append(depth)
     if depth or not depths or not separators[-1].endswith(")"):
         return None
+
+    # The row's text, with marks for the values, must have nothing that the split could have misread.
     marks = ["\0s" if value[-1] == "'" else "\0i" for value in pieces[1 : 3 * len(depths) : 3]]
     key = "".join(map(add, separators, [*marks, ""]))
     if '"' in key or is_unusual(key):
         return None
+
+    # A value is alone if it is a whole field of the row, and not part of an expression.
     is_alone = [
         depth == 1 and before.endswith(_FIELD_STARTS) and after.startswith((",", ")"))
         for depth, (before, after) in zip(depths, pairwise(separators), strict=True)
@@ -328,7 +333,9 @@ def _column_of(texts: Sequence[str]) -> Column | None:
         least, greatest = min(numbers), max(numbers)
         if least >= -BIGINT_MAX - 1 and greatest <= BIGINT_MAX:
             type_oid = oids.INT4 if least >= -INTEGER_MAX - 1 and greatest <= INTEGER_MAX else oids.INT8
-            return Column(type_oid, [None if text[0] in "nN" else int(text) for text in texts] if has_null else numbers)
+            if not has_null:
+                return Column(type_oid, numbers)
+            return Column(type_oid, [None if text[0] in "nN" else int(text) for text in texts])
     return Column(oids.NUMERIC, [None if text[0] in "nN" else parse_numeric(text) for text in texts])
 
 

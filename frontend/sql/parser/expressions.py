@@ -15,7 +15,7 @@ those literals stay constants.
 
 from __future__ import annotations
 
-from typing import Literal, get_args
+from typing import Literal, cast, get_args
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
@@ -263,9 +263,7 @@ class ExpressionParser(JsonParser):
             if self.type == "escape":
                 self.advance()
                 escape = self.binary(MATCH + 1, False)
-            word: Literal["like", "ilike", "similar"] = (
-                "like" if kind == "like" else "ilike" if kind == "ilike" else "similar"
-            )
+            word = cast("Literal['like', 'ilike', 'similar']", kind)
             result = ast.Like(word, left, pattern, escape, negated, position=position)
         following = self.ahead() if self.type == "not" else self.type
         if following in NEGATABLE:
@@ -379,10 +377,13 @@ class ExpressionParser(JsonParser):
         kind = self.type
         index = self.index
         position = self.starts[index] + 1
+
+        # Literals and plain column names are by far the most common, so they come first and avoid further calls.
         if kind == "INTEGER" or kind == "STRING" or kind == "DECIMAL":
             return self.literal(kind, index, position)
         if kind == "IDENT":
             following = self.types[index + 1]
+            # Not a call, a qualified name, a typed literal or a subscript.
             if following != "(" and following != "." and following != "STRING" and following != "[":
                 self.index = index + 1
                 self.type = following
@@ -393,10 +394,13 @@ class ExpressionParser(JsonParser):
             return self.indirection(ast.Parameter(int(self.values[index]), position=position))
         if kind == "(":
             return self.parenthesized(position)
+
+        # A keyword may begin special syntax. Many can also be names, so that reading is tried last.
         special = SPECIAL.get(kind)
         if special is not None and (kind not in CALL_ONLY or self.ahead() == "("):
             return special(self, position)
         if kind in SQL_VALUES:
+            # current_schema is also an ordinary function.
             if kind != "current_schema" or self.ahead() not in ("(", "."):
                 return self.sql_value(position)
             return self.named(position)
@@ -422,9 +426,11 @@ class ExpressionParser(JsonParser):
                     cast_tokens = self.types.index(",", index) - self.index
                     self.move(self.types.index(")", index) - cast_tokens)
                 return ast.Parameter(number, lifted, position=position)
-        constant_kind: ast.ConstantKind = (
-            "integer" if kind == "INTEGER" else "string" if kind == "STRING" else "decimal"
-        )
+        constant_kind: ast.ConstantKind
+        if kind == "INTEGER":
+            constant_kind = "integer"
+        else:
+            constant_kind = "string" if kind == "STRING" else "decimal"
         return Constant(constant_kind, self.values[index], position=position)
 
     def simple_constant(self, position: int) -> Expression:

@@ -335,6 +335,10 @@ def _assemble(text: str, spans: list[tuple[int, int]], failure: SqlError | None)
 
 
 def _add_tokens(text: str, spans: list[tuple[int, int]], result: Tokens) -> None:
+    """Convert the raw tokens at `spans` to PostgreSQL's tokens. The first character of each decides its kind.
+
+    Several raw tokens may form one token. The helpers return the index of the first raw token that they did not use.
+    """
     types, values, starts, ends = result.types, result.values, result.starts, result.ends
     count = len(spans)
     index = 0
@@ -343,6 +347,8 @@ def _add_tokens(text: str, spans: list[tuple[int, int]], result: Tokens) -> None
         first = text[start]
         index += 1
         if first.isalpha() or first == "_" or first > "\x7f":
+            # A word that touches a quote may be a prefix, as in E'…' or U&"…". Otherwise only its ASCII letters are
+            # folded to lower case.
             if text[end - 1] == "'" or (text[end : end + 1] in "'\"&" and index < count and spans[index][0] == end):
                 taken = _prefixed(text, spans, index - 1, result)
                 if taken:
@@ -355,10 +361,13 @@ def _add_tokens(text: str, spans: list[tuple[int, int]], result: Tokens) -> None
                 values.append(word)
             else:
                 types.append("IDENT")
+                # 15 characters cannot exceed the limit of 63 bytes.
                 values.append(word if len(word) < 16 else truncate(word))
             starts.append(start)
             ends.append(end)
         elif first in OPERATOR_CHARACTERS:
+            # An operator is the longest run of operator characters. As in scan.l, it may end in + or - only if it has a
+            # character that no standard operator has, so that `a*-b` is a product.
             last = index
             while last < count and spans[last][0] == end and text[end] in OPERATOR_CHARACTERS:
                 end += 1
@@ -385,6 +394,7 @@ def _add_tokens(text: str, spans: list[tuple[int, int]], result: Tokens) -> None
         elif first == "$":
             index = _dollar(text, spans, index - 1, result)
         else:
+            # Punctuation is one character, except for `::`, `:=` and `..`.
             if end < len(text) and ((first == ":" and text[end] in ":=") or (first == "." and text[end] == ".")):
                 end += 1
                 index += 1
@@ -441,7 +451,10 @@ def _continued(text: str, spans: list[tuple[int, int]], index: int, *, escapes: 
     start, end = spans[index]
     while True:
         body = text[text.index("'", start) + 1 : end - 1]
-        parts.append(unescape(body, start) if escapes else body.replace("''", "'") if "''" in body else body)
+        if escapes:
+            parts.append(unescape(body, start))
+        else:
+            parts.append(body.replace("''", "'") if "''" in body else body)
         index += 1
         if index >= len(spans) or text[spans[index][0]] != "'":
             break
@@ -542,9 +555,11 @@ def unescape(body: str, start: int) -> str:
     """Decode the body of an E'' string. Octal and hexadecimal byte escapes are interpreted as UTF-8."""
     if "\\" not in body:
         return body.replace("''", "'")
+
+    # The parts are bytes, because several byte escapes can form one character.
     parts: list[bytes] = []
     last = 0
-    surrogate = 0
+    surrogate = 0  # The first half of a surrogate pair, which the second must follow directly.
     for match in _ESCAPE.finditer(body):
         if surrogate and (match.start() != last or not (match[3] or match[4])):
             raise error_at("invalid Unicode surrogate pair", body[last : last + 1] or "'", start + 2 + last)
@@ -569,19 +584,21 @@ def unescape(body: str, start: int) -> str:
             if code == 0 or code > 0x10FFFF:
                 raise error_at("invalid Unicode escape value", match[0], start + 2 + match.start())
             parts.append(chr(code).encode())
-        elif other is None:
+        elif other is None:  # A doubled quote.
             parts.append(b"'")
-        elif other in "uU":
+        elif other in "uU":  # Too few digits follow.
             raise SqlError(
                 "22025",
                 "invalid Unicode escape",
                 hint="Unicode escapes must be \\uXXXX or \\UXXXXXXXX.",
                 position=start + 3 + match.start(),
             )
-        else:
+        else:  # \n and the like. Any other character stands for itself.
             parts.append(_CONTROL_ESCAPES.get(other, other).encode())
     if surrogate:
         raise error_at("invalid Unicode surrogate pair", "'", start + 2 + len(body))
+
+    # Byte escapes can produce invalid UTF-8 or a zero byte, neither of which a text may contain.
     parts.append(body[last:].encode())
     whole = b"".join(parts)
     try:
@@ -598,10 +615,12 @@ def _unicode_unescape(body: str, escape: str, start: int) -> str:
     """Decode the Unicode escapes in the body of a U& string or identifier."""
     if escape not in body:
         return body
+
+    # The escape character is followed by four digits, by + and six digits, or by itself. The empty case is an error.
     form = re.compile(re.escape(escape) + r"(?:([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|(" + re.escape(escape) + r")|)")
     parts: list[str] = []
     last = 0
-    surrogate = 0
+    surrogate = 0  # The first half of a surrogate pair, which the second must follow directly.
     for match in form.finditer(body):
         short, long, itself = match.groups()
         where = start + match.start() + 1
@@ -619,6 +638,8 @@ def _unicode_unescape(body: str, escape: str, start: int) -> str:
                 hint="Unicode escapes must be \\XXXX or \\+XXXXXX.",
                 position=where,
             )
+
+        # D800 to DBFF begin a pair, and DC00 to DFFF end one.
         code = int(short or long, 16)
         if surrogate:
             if not 0xDC00 <= code <= 0xDFFF:

@@ -81,6 +81,8 @@ def find_lists(sql: str) -> ParameterLists | None:
     text = without_comments(sql)
     if _UNUSUAL.search(text):
         return None
+
+    # Each list must follow IN and have consecutive numbers that no other list has, so that it is a slice of the values.
     matches = [match for match in _QUOTED_LIST_OR_PARAMETER.finditer(text) if match["number"] or match["first"]]
     lists: list[ParameterList] = []
     for match in sorted([match for match in matches if match["first"]], key=lambda match: int(match["first"])):
@@ -93,6 +95,9 @@ def find_lists(sql: str) -> ParameterLists | None:
         lists.append(ParameterList(start, stop, _renumbered(start + 1, lists), match["cast"][2:]))
     if not lists or lists[-1].stop > PARAMETERS_MAX:
         return None
+
+    # Rewrite the text, with one parameter for each list and the others renumbered. An item that is also used outside
+    # its list would have no number.
     pieces, end = [], 0
     for match in matches:
         number = int(match["number"] or match["first"])

@@ -441,6 +441,8 @@ class _Parser(TokenStream):
         first, position = self.index, self.position
         names = self.list_of(self.dotted_name)
         self.require("in")
+
+        # What follows IN decides the kind of loop: EXECUTE, a bound cursor, `low .. high`, or else a query.
         source: Sql | tree.Dynamic
         cursor = self.namespace.find([self.values[self.index]]) if self.at_name else None
         if self.take("execute"):
@@ -453,6 +455,7 @@ class _Parser(TokenStream):
         elif cursor is not None and self.ahead() == "loop":
             raise self.failure("cursor FOR loop must use a bound cursor variable", self.position)
         else:
+            # A range and a query can only be told apart by whether `..` comes before LOOP.
             reverse_position, reverse = self.position, bool(self.take("reverse"))
             start, end = self.skip_to(("loop", ".."))
             if self.take(".."):
@@ -465,6 +468,9 @@ class _Parser(TokenStream):
             if reverse:
                 raise self.failure("cannot specify REVERSE in query FOR loop", reverse_position)
             source, kind = self.sql(self.text[start:end], start), "FOR over SELECT rows"
+
+        # Loops over a cursor or a range declare their variable. The others assign to existing ones, so go back and
+        # parse the names as targets.
         if len(names) == 1 and self.namespace.find(names[0]) is None:
             message = "loop variable of loop over rows must be a record variable or list of scalar variables"
             raise SqlError("42601" if isinstance(source, Sql) else "42804", message, position=position)
@@ -573,15 +579,17 @@ class _Parser(TokenStream):
         )
 
     def raise_statement(self, word: str) -> tree.Raise:
-        if self.type == ";":
+        """Parse `RAISE [level] ['format', … | SQLSTATE 'code' | condition] [USING option = value, …]`."""
+        if self.type == ";":  # A bare RAISE raises the current error again.
             return tree.Raise("")
         level = self.take(*_LEVELS)
         result = tree.Raise("ERROR" if level in ("", "exception") else level.upper())
+
         if self.type == "STRING":
             result.format = self.string()
             if self.accept(","):
                 result.arguments = self.expressions(";", "using")
-            places = result.format.replace("%%", "").count("%")
+            places = result.format.replace("%%", "").count("%")  # `%%` is a percent sign, and takes no argument.
             if places != len(result.arguments):
                 few = "few" if len(result.arguments) < places else "many"
                 raise self.failure(f"too {few} parameters specified for RAISE")
@@ -591,6 +599,7 @@ class _Parser(TokenStream):
         elif self.word != "using":
             name = self.identifier()
             result.condition = name, sqlstates_of(name)[0]
+
         if self.take("using"):
             while not result.options or self.accept(","):
                 name = self.take(*_RAISE_OPTIONS)
@@ -685,9 +694,11 @@ class _Parser(TokenStream):
         cursor = f'cursor "{variable.name}"'
         if bool(parameters) != (self.type == "("):
             raise self.failure(f"{cursor} has {'' if parameters else 'no '}arguments", self.position)
+
+        # Arguments are positional or named, in any mix. The result has them in the order of the declaration.
         given: dict[Variable, Sql] = {}
         for place, parameter in enumerate(parameters):
-            self.advance()
+            self.advance()  # The opening parenthesis, or a comma.
             position = self.position
             if self.at_name and self.ahead() in (":=", "=>"):
                 name = self.identifier()
@@ -707,27 +718,31 @@ class _Parser(TokenStream):
         return tree.Open(variable, query, scroll, [(parameter, given[parameter]) for parameter in parameters])
 
     def fetch(self, word: str) -> tree.Fetch:
+        """Parse `FETCH | MOVE [direction] [FROM | IN] cursor`, and the INTO of FETCH. A count of None means ALL."""
         position = self.starts[self.index - 1] + 1
         direction: Literal["forward", "backward", "absolute", "relative"] = "forward"
         count: Sql | int | None = 1
         is_several = False
+
+        # A name before INTO, `;` or a dot is the cursor, even if it is spelled like a direction.
         if not (self.at_name and self.ahead() in ("into", ";", ".")) and self.word not in ("from", "in"):
             how = self.take("next", "prior", "first", "last", "absolute", "relative", "forward", "backward")
             if how in ("prior", "backward"):
                 direction = "backward"
-            elif how in ("first", "last", "absolute", "relative"):
+            elif how in ("first", "last", "absolute", "relative"):  # FIRST is ABSOLUTE 1, and LAST is ABSOLUTE -1.
                 direction, count = "relative" if how == "relative" else "absolute", -1 if how == "last" else 1
             if how in ("absolute", "relative"):
                 count = self.expression("from", "in")
             elif how in ("", "forward", "backward") and self.word not in ("from", "in"):
                 is_several = True
                 count = None if self.take("all") else self.expression("from", "in")
+
         self.take("from", "in")
         result = tree.Fetch(self.cursor_variable(), direction, count, [])
         if word == "fetch":
             self.require("into")
             result.targets = self.targets()
-            if is_several:
+            if is_several:  # As in PostgreSQL, only MOVE accepts a count, even if it is 1.
                 raise SqlError("0A000", "FETCH statement cannot return multiple rows", position=position)
         return result
 

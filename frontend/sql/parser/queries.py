@@ -8,7 +8,7 @@ PostgreSQL's grammar: in `a JOIN b JOIN c ON ... ON ...`, the first ON joins b a
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import Literal, TypeVar
+from typing import Literal, TypeVar, cast
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
@@ -71,9 +71,7 @@ class Parser(ExpressionParser):
         """
         left = self.simple_query()
         while self.type in ("union", "except", "intersect"):
-            kind: Literal["union", "except", "intersect"] = (
-                "union" if self.type == "union" else "except" if self.type == "except" else "intersect"
-            )
+            kind = cast("Literal['union', 'except', 'intersect']", self.type)
             tightness = 2 if kind == "intersect" else 1
             if tightness <= least:
                 break
@@ -160,6 +158,7 @@ class Parser(ExpressionParser):
         return self.whole_query(self.row_statement(), start)
 
     def limit_clause(self, result: Select) -> None:
+        """Parse LIMIT, OFFSET and FETCH FIRST, in any order, into `result`."""
         limit: Expression | None = None
         offset: Expression | None = None
         seen: set[str] = set()
@@ -167,7 +166,7 @@ class Parser(ExpressionParser):
         position = self.position
         with_ties = False
         while self.type in ("limit", "offset", "fetch"):
-            kind = "limit" if self.type == "fetch" else self.type
+            kind = "limit" if self.type == "fetch" else self.type  # FETCH FIRST is the standard's spelling of LIMIT.
             if kind in seen:
                 raise self.error()
             seen.add(kind)
@@ -177,7 +176,7 @@ class Parser(ExpressionParser):
                     limit_all = True
                 else:
                     limit = self.expression()
-                if self.accept(","):
+                if self.accept(","):  # MySQL's form gets a helpful error.
                     self.expression()
                     raise SqlError(
                         "42601",
@@ -191,7 +190,7 @@ class Parser(ExpressionParser):
             else:
                 self.expect("fetch")
                 self.one_of("first", "next")
-                if self.type in ("row", "rows"):
+                if self.type in ("row", "rows"):  # Without a count, it means one row.
                     limit = ast.Constant("integer", "1", position=0)
                 else:
                     limit = self.fetch_count()
@@ -199,6 +198,8 @@ class Parser(ExpressionParser):
                 if not self.accept("only"):
                     self.expect("with", "ties")
                     with_ties = True
+
+        # `result` may be a query in parentheses that already has such clauses.
         if offset is not None:
             if result.offset is not None:
                 raise self.failure("multiple OFFSET clauses not allowed", position)
@@ -509,7 +510,7 @@ class Parser(ExpressionParser):
         natural = self.accept("natural")
         kind: Literal["inner", "left", "right", "full"] = "inner"
         if self.type in ("left", "right", "full"):
-            kind = "left" if self.type == "left" else "right" if self.type == "right" else "full"
+            kind = cast("Literal['left', 'right', 'full']", self.type)
             self.advance()
             self.accept("outer")
         else:

@@ -128,6 +128,8 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
     ends = dict(zip(tokens.starts, tokens.ends, strict=True))
     kinds = [kind for _, _, kind in literals]
     everything = list(range(len(literals)))
+
+    # The literals were found by a regular expression. They become parameters only if each is exactly one token.
     exact = all(ends.get(start) == end for start, end, _ in literals)
     ordinals = {start: number for number, (start, _, _) in enumerate(literals, 1)} if exact else {}
     parser = _StatementParser(tokens, ordinals, kinds)
@@ -135,11 +137,15 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
         return None
     if parser.type not in LIFTED_STATEMENTS:
         parser.lifting = False
+
     parsed = _parse_statement(parser)
     while parser.type == ";":
         parser.advance()
     if parser.type != "EOF":
         return None
+
+    # `fixed` lists the literals that stayed in the tree, and whose values the plan therefore depends on. If parameters
+    # would change the statement's meaning, it is parsed again with all of its literals.
     if parser.lifting and not _MATCHING_WORDS.isdisjoint(tokens.types) and not _can_parameterize(parsed.statement):
         parsed = _parse_statement(_StatementParser(tokens))
         parsed.fixed = everything

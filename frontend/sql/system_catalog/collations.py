@@ -27,7 +27,10 @@ _UTF8, _ANY_ENCODING = 6, -1
 
 def _row(item: Collation) -> Row:
     locale = item.locale
-    provider = "d" if item.oid == DEFAULT_COLLATION else "i" if locale.icu else "c"
+    if item.oid == DEFAULT_COLLATION:
+        provider = "d"
+    else:
+        provider = "i" if locale.icu else "c"
     names = (locale.collate, locale.ctype) if provider == "c" else (None, None)
     is_for_all = provider != "c" or (item.schema == PG_CATALOG_OID and item.name in ("C", "POSIX"))
     return (

@@ -64,6 +64,8 @@ _DEFAULT_ACL_OID = 826
 
 @rows_of("pg_catalog", "pg_depend")
 def _pg_depend(context: Context) -> Iterator[Row]:
+    # A row is the dependent's (class, OID, column), the same for what it depends on, and the kind: normal (n),
+    # automatic (a), internal (i), or a partition's primary (P) and secondary (S). Built-in objects need no rows.
     yield from extension_members(context)
     catalog = context.catalog
     yield from text_search_dependencies(catalog)
@@ -74,6 +76,7 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     for default in catalog.database.default_acls:
         if default.schema:
             yield (_DEFAULT_ACL_OID, default_acl_oid(default), 0, NAMESPACE_OID, default.schema, 0, "a")
+
     for item in catalog.objects.values():
         yield from dict.fromkeys(_definitions(catalog, item))
         if (schema := getattr(item, "schema", 0)) and not isinstance(item, Index):
@@ -84,55 +87,68 @@ def _pg_depend(context: Context) -> Iterator[Row]:
         if isinstance(item, Publication):
             yield from _publication(catalog, item)
         if isinstance(item, UserType):
-            if array_of(item.oid):
-                yield (TYPE_OID, array_of(item.oid), 0, TYPE_OID, item.oid, 0, "i")
-            if isinstance(item, CompositeType):
-                yield (CLASS_OID, item.relation, 0, TYPE_OID, item.oid, 0, "i")
-                for attribute in item.attributes:
-                    if is_user_type(attribute.type) and not attribute.dropped:
-                        yield (CLASS_OID, item.relation, attribute.number, TYPE_OID, attribute.type, 0, "n")
-            if isinstance(item, UserMultirange):
-                yield (TYPE_OID, item.oid, 0, TYPE_OID, item.range, 0, "i")
-            if isinstance(item, UserRange):
-                used = (TYPE_OID, item.subtype), (PROC_OID, item.difference), (COLLATION_OID, item.collation)
-                yield from [(TYPE_OID, item.oid, 0, kind, oid, 0, "n") for kind, oid in used if oid >= FIRST_USER_OID]
-            if isinstance(item, Domain):
-                if is_user_type(item.type):
-                    yield (TYPE_OID, item.oid, 0, TYPE_OID, item.type, 0, "n")
-                for check in item.constraints:
-                    yield (CONSTRAINT_OID, check.oid, 0, TYPE_OID, item.oid, 0, "a")
-        if isinstance(item, Table | View):
-            yield (TYPE_OID, item.array_type, 0, TYPE_OID, item.type, 0, "i")
-            yield from _triggers(item)
-        match item:
-            case EventTrigger():
-                yield (class_of(item), item.oid, 0, PROC_OID, item.function, 0, "n")
-            case View() | MaterializedView():
-                yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
-                yield from _columns(item)
-                rule = rule_oid(item.oid)
-                yield (REWRITE_OID, rule, 0, CLASS_OID, item.oid, 0, "i")
-                yield from _relations_read(REWRITE_OID, rule, item)
-                for constraint in item.grouped_keys:
-                    yield (REWRITE_OID, rule, 0, CONSTRAINT_OID, constraint, 0, "n")
-            case Table():
-                yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
-                yield from _table(item)
-            case Index():
-                if item.parent:
-                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.parent, 0, "P")
-                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.table, 0, "S")
-                if item.constraint:
-                    yield (CLASS_OID, item.oid, 0, CONSTRAINT_OID, item.constraint, 0, "i")
-                else:
-                    for number in [*(part.number for part in item.key), *item.include]:
-                        yield (CLASS_OID, item.oid, 0, CLASS_OID, item.table, number, "a")
-            case Sequence():
-                if item.owned_by_table:
-                    table = catalog.objects.get(item.owned_by_table)
-                    identity = isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity
-                    kind = "i" if identity else "a"
-                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.owned_by_table, item.owned_by_column, kind)
+            yield from _user_type(item)
+        if isinstance(item, EventTrigger):
+            yield (class_of(item), item.oid, 0, PROC_OID, item.function, 0, "n")
+        yield from _relation(catalog, item)
+
+
+def _user_type(item: UserType) -> Iterator[Row]:
+    """Yield the dependencies of a type on what it is made of, and those of its array type and parts on it."""
+    if array_of(item.oid):
+        yield (TYPE_OID, array_of(item.oid), 0, TYPE_OID, item.oid, 0, "i")
+    if isinstance(item, CompositeType):  # Its attributes are the columns of a relation in pg_class.
+        yield (CLASS_OID, item.relation, 0, TYPE_OID, item.oid, 0, "i")
+        for attribute in item.attributes:
+            if is_user_type(attribute.type) and not attribute.dropped:
+                yield (CLASS_OID, item.relation, attribute.number, TYPE_OID, attribute.type, 0, "n")
+    if isinstance(item, UserMultirange):  # Like an array type, it cannot be dropped by itself.
+        yield (TYPE_OID, item.oid, 0, TYPE_OID, item.range, 0, "i")
+    if isinstance(item, UserRange):
+        used = (TYPE_OID, item.subtype), (PROC_OID, item.difference), (COLLATION_OID, item.collation)
+        yield from [(TYPE_OID, item.oid, 0, kind, oid, 0, "n") for kind, oid in used if oid >= FIRST_USER_OID]
+    if isinstance(item, Domain):
+        if is_user_type(item.type):
+            yield (TYPE_OID, item.oid, 0, TYPE_OID, item.type, 0, "n")
+        for check in item.constraints:
+            yield (CONSTRAINT_OID, check.oid, 0, TYPE_OID, item.oid, 0, "a")
+
+
+def _relation(catalog: Catalog, item: CatalogObject) -> Iterator[Row]:
+    """Yield the dependencies of a table, view, index or sequence and of its parts. Other objects have none here."""
+    if isinstance(item, Table | View):
+        yield (TYPE_OID, item.array_type, 0, TYPE_OID, item.type, 0, "i")
+        yield from _triggers(item)
+    match item:
+        case View() | MaterializedView():
+            yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
+            yield from _columns(item)
+            # In PostgreSQL, it is the view's rule that depends on what the query reads.
+            rule = rule_oid(item.oid)
+            yield (REWRITE_OID, rule, 0, CLASS_OID, item.oid, 0, "i")
+            yield from _relations_read(REWRITE_OID, rule, item)
+            for constraint in item.grouped_keys:
+                yield (REWRITE_OID, rule, 0, CONSTRAINT_OID, constraint, 0, "n")
+        case Table():
+            yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
+            yield from _table(item)
+        case Index():
+            if item.parent:
+                yield (CLASS_OID, item.oid, 0, CLASS_OID, item.parent, 0, "P")
+                yield (CLASS_OID, item.oid, 0, CLASS_OID, item.table, 0, "S")
+            # The index of a constraint depends on the columns only through that constraint.
+            if item.constraint:
+                yield (CLASS_OID, item.oid, 0, CONSTRAINT_OID, item.constraint, 0, "i")
+            else:
+                for number in [*(part.number for part in item.key), *item.include]:
+                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.table, number, "a")
+        case Sequence():
+            if item.owned_by_table:
+                # An identity column's sequence is internal to it. A serial column's can be dropped by itself.
+                table = catalog.objects.get(item.owned_by_table)
+                identity = isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity
+                kind = "i" if identity else "a"
+                yield (CLASS_OID, item.oid, 0, CLASS_OID, item.owned_by_table, item.owned_by_column, kind)
 
 
 def _definitions(catalog: Catalog, item: CatalogObject) -> Iterator[Row]:

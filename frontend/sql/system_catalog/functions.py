@@ -94,7 +94,10 @@ def pg_get_constraintdef(context: Context, oid: int, pretty: bool = False) -> st
 
 
 def _constraints_by_oid(item: CatalogObject) -> dict[int, Constraint]:
-    own = item.all_constraints if isinstance(item, Table) else item.constraints if isinstance(item, Domain) else ()
+    if isinstance(item, Table):
+        own = item.all_constraints
+    else:
+        own = item.constraints if isinstance(item, Domain) else ()
     return {constraint.oid: constraint for constraint in own}
 
 
@@ -503,6 +506,11 @@ def acldefault(context: Context, kind: str, owner: int) -> list[str]:
 
 @scalar("pg_describe_object(oid,oid,int4)", context=True)
 def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) -> str | None:
+    """Describe the object with this address in pg_depend. Return None if there is none.
+
+    `class_oid` is the system relation that lists the object, and `part` a column number or 0.
+    """
+    # These classes are decided by `class_oid`, because their objects may be built in or part of another record.
     if class_oid in (PUBLICATION_REL_OID, PUBLICATION_NAMESPACE_OID):
         return describe_entry(context, oid)
     if class_oid == TYPE_OID:
@@ -526,6 +534,8 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
     )
     if searched is not None and class_of(searched) == class_oid:
         return f"{searched.kind_name} {text_search.written_name(context, searched)}"
+
+    # The rest have catalog records of their own, except for system relations.
     item = context.catalog.objects.get(oid)
     if item is None:
         system = object_names.relation_to_text(oid, context) if class_oid == CLASS_OID else None
@@ -548,12 +558,13 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
 def _parts(context: Context) -> Iterator[tuple[int, int, str, Table | AnyView | None]]:
     """Yield (system relation, OID, description, the relation to name after it) for the parts of objects."""
     for item in context.catalog.objects.values():
+        # Parts are stored in their owner's record. PostgreSQL names that owner too, unless it is a domain.
         for each in item.constraints if isinstance(item, Domain) else ():
             yield CONSTRAINT_OID, each.oid, f"constraint {each.name}", None
         if isinstance(item, Table):
             yield from [(CONSTRAINT_OID, each.oid, f"constraint {each.name} on", item) for each in item.constraints]
             yield from [(POLICY_OID, each.oid, f"policy {each.name} on", item) for each in item.policies]
-        if isinstance(item, AnyView):
+        if isinstance(item, AnyView):  # The query of a view is a rule in PostgreSQL.
             yield REWRITE_OID, rule_oid(item.oid), "rule _RETURN on", item
         if isinstance(item, AnyView | Table):
             yield from [(TRIGGER_OID, each.oid, f"trigger {each.name} on", item) for each in item.triggers]

@@ -97,7 +97,9 @@ def _named(kind: str, *names: str) -> Identity:
 
 def _names(catalog: Catalog, item: CatalogObject) -> list[str]:
     schema = None if isinstance(item, Extension) else catalog.objects.get(getattr(item, "schema", 0))
-    return [item.name] if schema is None else ["pg_temp" if is_temporary(schema.oid) else schema.name, item.name]
+    if schema is None:
+        return [item.name]
+    return ["pg_temp" if is_temporary(schema.oid) else schema.name, item.name]
 
 
 def _type_text(catalog: Catalog, oid: int) -> str:
@@ -124,6 +126,7 @@ def _part(kind: str, name: str, whole: Identity) -> Identity:
 
 def identities(catalog: Catalog, item: CatalogObject) -> Iterator[Entry]:
     """Yield the address and identity of an object, and then those of the parts that its record contains."""
+    # Most objects are identified by their name. A routine also needs its argument types, and a cast has only types.
     whole = _named(item.kind_name, *_names(catalog, item))
     if isinstance(item, Routine):
         whole = _routine(catalog, whole, item.signature)
@@ -132,11 +135,15 @@ def identities(catalog: Catalog, item: CatalogObject) -> Iterator[Entry]:
         whole = Identity("cast", None, None, f"({source} AS {target})", [source], [target])
     if not isinstance(item, UserType):
         yield address_of(item), whole
+
+    # A type comes with its array type, and a relation with a row type and an array of that.
     if isinstance(item, UserType | Table | View):
         own, array = (item.oid, array_of(item.oid)) if isinstance(item, UserType) else (item.type, item.array_type)
         for oid, name in ((own, item.name), (array, Types(catalog).array_name(item.schema, item.name))):
             if oid:
                 yield (TYPE_OID, oid, 0), _type(catalog, oid, whole.names[0], name)
+
+    # In PostgreSQL, the attributes of a composite type are the columns of a relation in pg_class.
     match item:
         case Table() | View():
             yield from _relation_parts(item, whole)

@@ -47,21 +47,28 @@ def _type(context: Context, oid: int, prefix: str) -> dict[str, Any]:
 @rows_of(SCHEMA, "routines", from_catalog=False)
 def _routines(context: Context) -> Iterator[Row]:
     for proc, routine in _visible(context):
+        # `routine` is None for a built-in function. A procedure has neither a result type nor a rule for NULL
+        # arguments.
         language = "INTERNAL" if routine is None else routine.language.upper()
         result = {} if proc.kind == "p" else _type(context, proc.result_type, "type_") | {"dtd_identifier": "0"}
-        is_shown = routine is not None and context.principal.owns(routine)
+        is_strict = "YES" if proc.is_strict else "NO"
+
+        # Only the owner sees the body. An SQL-standard body has no source text in PostgreSQL.
+        definition = None
+        if routine is not None and context.principal.owns(routine):
+            definition = "" if routine.is_standard_body else routine.body
         yield information_row(
             "routines",
             **_names(context, proc, routine),
             **result,
             routine_type={"f": "FUNCTION", "p": "PROCEDURE"}.get(proc.kind),
             routine_body="SQL" if language == "SQL" else "EXTERNAL",
-            routine_definition=("" if routine.is_standard_body else routine.body) if routine and is_shown else None,
+            routine_definition=definition,
             external_language=language,
             parameter_style="GENERAL",
             is_deterministic="YES" if proc.volatility == "i" else "NO",
             sql_data_access="MODIFIES",
-            is_null_call=None if proc.kind == "p" else "YES" if proc.is_strict else "NO",
+            is_null_call=None if proc.kind == "p" else is_strict,
             schema_level_routine="YES",
             max_dynamic_result_sets=0,
             security_type="DEFINER" if routine is not None and routine.is_security_definer else "INVOKER",

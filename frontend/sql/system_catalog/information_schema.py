@@ -30,6 +30,7 @@ from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, 
 from frontend.sql.system_catalog.updatability import writable_columns
 from frontend.sql.system_catalog.views import owner_name
 from frontend.sql.system_catalog.visibility import not_null_name
+from frontend.types import oids
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, type_by_oid
 from storage.catalog.catalog import Catalog
@@ -117,7 +118,10 @@ def _tables(context: Context, objects: Objects) -> Iterator[Row]:
     for relation in _system_relations(objects):
         yield row(relation.schema, relation.name, "BASE TABLE" if relation.is_table else "VIEW", False)
     for schema, item in _relations(context, objects):
-        kind = "LOCAL TEMPORARY" if is_temporary(item.oid) else "VIEW" if isinstance(item, View) else "BASE TABLE"
+        if is_temporary(item.oid):
+            kind = "LOCAL TEMPORARY"
+        else:
+            kind = "VIEW" if isinstance(item, View) else "BASE TABLE"
         yield row(schema, item.name, kind, isinstance(item, Table) or bool(writable_columns(context, item)))
 
 
@@ -171,7 +175,7 @@ def type_columns(catalog: Catalog, type_oid: int, typmod: int) -> dict[str, Any]
     """Return, by column name, the values that describe a type in information_schema views such as `columns`."""
     fact = pg_type_rows().get(type_oid)
     values: dict[str, Any] = {"udt_schema": "pg_catalog"}
-    if fact is None:
+    if fact is None:  # The type is not built in.
         schema, name = Types(catalog).qualified_name(type_oid)
         return {
             "data_type": "ARRAY" if element_of(type_oid) else "USER-DEFINED",
@@ -180,27 +184,30 @@ def type_columns(catalog: Catalog, type_oid: int, typmod: int) -> dict[str, Any]
         }
     is_array = fact.category == "A" and fact.element and fact.length == -1
     values.update(data_type="ARRAY" if is_array else format_type(type_oid), udt_name=fact.name)
-    if type_oid in (1042, 1043) and typmod >= 4:
+
+    # Each family of types packs its limits into the modifier in its own way, and -1 means no limit. Those of character
+    # types and numeric are offset by 4, and a character takes up to 4 bytes.
+    if type_oid in (oids.BPCHAR, oids.VARCHAR) and typmod >= 4:
         values.update(
             character_maximum_length=typmod - 4, character_octet_length=min(_MAXIMUM_OCTETS, (typmod - 4) * 4)
         )
-    elif type_oid in (1560, 1562):
+    elif type_oid in (oids.BIT, oids.VARBIT):
         values.update(character_maximum_length=typmod if typmod > 0 else None)
-    elif type_oid in (25, 1042, 1043):
+    elif type_oid in (oids.TEXT, oids.BPCHAR, oids.VARCHAR):
         values.update(character_octet_length=_MAXIMUM_OCTETS)
     elif type_oid in _INTEGER_BITS:
         values.update(numeric_precision=_INTEGER_BITS[type_oid], numeric_precision_radix=2, numeric_scale=0)
     elif type_oid in _FLOAT_BITS:
         values.update(numeric_precision=_FLOAT_BITS[type_oid], numeric_precision_radix=2)
-    elif type_oid == 1700:
+    elif type_oid == oids.NUMERIC:
         values.update(numeric_precision_radix=10)
         if typmod >= 4:
             values.update(numeric_precision=((typmod - 4) >> 16) & 0xFFFF, numeric_scale=(typmod - 4) & 0x7FF)
-    elif type_oid == 1082:
+    elif type_oid == oids.DATE:
         values.update(datetime_precision=0)
-    elif type_oid in (1083, 1114, 1184, 1266):
+    elif type_oid in (oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.TIMETZ):
         values.update(datetime_precision=typmod if typmod >= 0 else 6)
-    elif type_oid == 1186:
+    elif type_oid == oids.INTERVAL:  # The high half has the fields, such as DAY TO SECOND.
         values.update(datetime_precision=6 if typmod < 0 or typmod & 0xFFFF == 0xFFFF else typmod & 0xFFFF)
     return values
 

@@ -143,6 +143,7 @@ def pg_extension_update_paths(context: Context, name: str) -> Iterator[Row]:
 
 def extension_members(context: Context) -> Iterator[Row]:
     """Yield the pg_depend rows for objects that belong to extensions."""
+    # pg_dump omits the members of extensions, so Boreal's own `sys` objects pose as members of plpgsql.
     members = [(NAMESPACE_OID, SYS_SCHEMA_OID)]
     members += [(CLASS_OID, relation.oid) for relation in registry.all_relations() if relation.schema == "sys"]
     members += [(PROC_OID, proc.oid) for proc in SYS_PROCS]
@@ -150,6 +151,8 @@ def extension_members(context: Context) -> Iterator[Row]:
     members.append((LANGUAGE_CLASS_OID, LANGUAGES["plpgsql"]))
     for class_oid, oid in members:
         yield (class_oid, oid, 0, EXTENSION_OID, PLPGSQL_EXTENSION_OID, 0, "e")
+
+    # These objects of the installed extensions have no catalog records.
     for extension, proc in installed_functions(context.catalog):
         yield (PROC_OID, proc.oid, 0, EXTENSION_OID, extension.oid, 0, "e")
     for extension, operator in installed_operators(context.catalog):
@@ -162,6 +165,8 @@ def extension_members(context: Context) -> Iterator[Row]:
     for name, oid in EXTENSION_METHODS.values():
         if name in context.catalog.extensions:
             yield (ACCESS_METHOD_OID, oid, 0, EXTENSION_OID, context.catalog.extensions[name].oid, 0, "e")
+
+    # These do, and include the user's objects that were added to an extension. A required extension is no member.
     for extension in context.catalog.extensions.values():
         for _, type_oid in contents_of(extension).types:
             if type_oid in context.catalog.objects:

@@ -100,11 +100,9 @@ def _with_short_types(context: Context, text: str) -> str:
         if qualified in text:
             names[qualified] = type_text(context, item.oid)
 
-    return (
-        _CAST_TO_QUALIFIED.sub(lambda cast: "::" + names[cast[1]] if cast[1] in names else cast[0], text)
-        if names
-        else text
-    )
+    if not names:
+        return text
+    return _CAST_TO_QUALIFIED.sub(lambda cast: "::" + names[cast[1]] if cast[1] in names else cast[0], text)
 
 
 def type_text(context: Context, oid: int, typmod: int | None = None) -> str:

@@ -124,6 +124,10 @@ class _Expansion:
         return part if found is None else found
 
     def _expanded(self, node: ast.Expression) -> ast.Expression | None:
+        """Return syntax that implies operators as explicit operator calls, or None for any other node.
+
+        LIKE, IN, BETWEEN and row comparisons have no place for a schema, but their expansions do.
+        """
         match node:
             case ast.Like(pattern=pattern):
                 if node.kind == "similar" or node.escape is not None:
@@ -133,6 +137,7 @@ class _Expansion:
             case ast.In(query=ast.Select()):
                 test = ast.Quantified("=", "any", node.operand, query=node.query, position=next(self._positions))
                 return ast.BooleanExpression("not", [test]) if node.negated else test
+            # A list is an array comparison if its items allow, and otherwise one test each.
             case ast.In(negated=negated):
                 name = "<>" if negated else "="
                 if len(node.items) > 1 and all(map(_is_typed_literal, node.items)):
@@ -140,6 +145,7 @@ class _Expansion:
                     return ast.Quantified(name, "all" if negated else "any", node.operand, array, position=position)
                 return _joined(negated, [self._operator(name, node.operand, item) for item in node.items])
             case ast.Between(negated=negated):
+                # NOT BETWEEN inverts the operators and swaps AND with OR. SYMMETRIC also tests the reversed bounds.
                 names = ("<", ">") if negated else (">=", "<=")
                 ranges = [(node.low, node.high), (node.high, node.low)][: 1 + node.symmetric]
                 tests = [list(map(self._operator, names, [node.operand] * 2, bounds)) for bounds in ranges]
@@ -147,6 +153,7 @@ class _Expansion:
             case ast.Operator(name="=" | "<>", left=ast.Row(elements=left), right=ast.Row(elements=right)) if not any(
                 map(ast.is_star, left + right)
             ):
+                # Rows are equal if all fields are, and unequal if any field is.
                 return _joined(node.name == "=", list(map(self._operator, [node.name] * len(left), left, right)))
         return None
 
@@ -155,7 +162,9 @@ class _Expansion:
 
 
 def _joined(needs_all: bool, tests: list[ast.Expression]) -> ast.Expression:
-    return tests[0] if len(tests) == 1 else ast.BooleanExpression("and" if needs_all else "or", tests)
+    if len(tests) == 1:
+        return tests[0]
+    return ast.BooleanExpression("and" if needs_all else "or", tests)
 
 
 def _is_typed_literal(node: ast.Expression) -> bool:

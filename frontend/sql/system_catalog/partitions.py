@@ -131,13 +131,16 @@ class _Conditions:
         ]
 
     def of(self, bound: Partition) -> list[str]:
+        """Return the conditions, to be joined by AND, that the rows of a partition satisfy."""
         others = [each for each in self._table.partitions if not each.is_default]
-        present = [f"({name} IS NOT NULL)" for name in self._names]
+        present = [f"({name} IS NOT NULL)" for name in self._names]  # A range never contains NULL.
         if self._key.strategy == "h":
             arguments = f"'{self._table.oid}'::oid, {bound.modulus}, {bound.remainder}, {', '.join(self._names)}"
             return [f"satisfies_hash_partition({arguments})"]
         if not bound.is_default:
             return self._list(bound.values) if self._key.strategy == "l" else [*present, *self._range(bound)]
+
+        # The default partition has the rows that no other accepts, and so no condition if it is the only one.
         if not others:
             return []
         if self._key.strategy == "l":

@@ -218,12 +218,16 @@ class VirtualRelation(Struct, eq=False):
         """Return the rows whose column at `position` (from 0) equals `value`. NULL matches no row."""
         if value is None:
             return ()
-        if not self.is_indexed or isinstance(value, list):
+        if not self.is_indexed or isinstance(value, list):  # A list cannot be the key of an index.
             return [row for row in self.rows(context) if row[position] == value]
+
+        # The cached rows have an index. Stored rows are not cached, and are read with the value as a hint.
         found = self._kept_lookup(position, value, context)
         if self._stored is not None:
             stored = self._stored(context, {self.columns[position][0]: value})
             found = found + [row for row in stored if row[position] == value]
+
+        # Only the rows found are then given their current values, and filtered for what the role may see.
         if found and self._overlay is not None:
             overlay = self._overlay
             found = [overlay(row, context) for row in found]

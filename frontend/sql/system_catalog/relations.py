@@ -182,6 +182,8 @@ def _persistence(catalog: Catalog, item: Table | View | Index | SequenceRecord |
 
 
 def _class_row(catalog: Catalog, item: Table | View | Index | SequenceRecord | CompositeType) -> Row:
+    """Return the pg_class row of a relation."""
+    # Each kind overrides the defaults of the columns that apply to it. `kind` is relkind, and `width` is relnatts.
     method = storage = row_type = checks = 0
     has_index = has_triggers = False
     options: dict[str, str] = {}
@@ -203,9 +205,11 @@ def _class_row(catalog: Catalog, item: Table | View | Index | SequenceRecord | C
             kind, method, storage = "i", ACCESS_METHODS[item.method], item.oid
             width, options = len(item.key) + len(item.include), item.options
         case SequenceRecord():
-            kind, storage, width = "S", item.oid, 3
+            kind, storage, width = "S", item.oid, 3  # last_value, log_cnt and is_called
         case CompositeType():
             kind, row_type, width = "c", item.oid, len(item.attributes)
+
+    # A partitioned table (p) and its indexes (I) have no storage of their own.
     oid, acl = (item.relation, None) if isinstance(item, CompositeType) else (item.oid, item.acl)
     is_partition = isinstance(item, Table | Index) and bool(item.parent)
     table = catalog.table(item.table) if isinstance(item, Index) else item
@@ -215,9 +219,15 @@ def _class_row(catalog: Catalog, item: Table | View | Index | SequenceRecord | C
         has_partitions = has_partitions or any(
             catalog.index(index).parent == oid for each in partitions_of(catalog, table) for index in each.indexes
         )
+
+    # reltuples is -1 for a table that has not been analyzed. A sequence is one row on one page.
+    if kind == "S":
+        pages, tuples = 1, 1.0
+    else:
+        pages, tuples = 0, 0.0 if kind in "viIc" else -1.0
     return (
         oid, item.name, item.schema, row_type, 0, item.owner, method, storage, 0,
-        1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "viIc" else -1.0, 0, 0, has_index, False,
+        pages, tuples, 0, 0, has_index, False,
         _persistence(catalog, item), kind, width, checks, kind in "vm", has_triggers, has_partitions, *row_security,
         populated, replica_identity, is_partition, 0, 0, 0, acl_texts(catalog, acl),
         [f"{name}={value}" for name, value in options.items() if not name.startswith("toast.")] or None,
@@ -479,17 +489,17 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             item.nulls_not_distinct,
             item.primary,
             bool(item.operators),
-            constraint is None or not constraint.deferrable,
+            constraint is None or not constraint.deferrable,  # indimmediate
             table.clustered_on == item.oid,
             item.valid,
-            False,
-            item.is_maintained,
-            True,
+            False,  # indcheckxmin
+            item.is_maintained,  # indisready
+            True,  # indislive
             table.replica_index == item.oid,
-            [*(part.number for part in item.key), *item.include],
+            [*(part.number for part in item.key), *item.include],  # indkey, with 0 for an expression
             collations,
             [operator_class_oid(catalog, part, item.method) for part in item.key],
-            [(1 if part.descending else 0) | (2 if part.nulls_first else 0) for part in item.key],
+            [(1 if part.descending else 0) | (2 if part.nulls_first else 0) for part in item.key],  # indoption
             shown(catalog, *[part.expression for part in item.key]),
             shown(catalog, item.predicate),
         )
@@ -529,13 +539,19 @@ def _is_partitioned(table: Table | Domain, constraint: Constraint) -> bool:
 
 
 def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constraint) -> Row:
+    """Return the pg_constraint row of a constraint of a table or domain."""
     is_foreign = constraint.kind == "f"
     keys: list[int] | None = list(constraint.columns)
     primary_foreign = primary = foreign = operators = None
+
+    # An exclusion constraint has its columns and operators in its index.
     if constraint.kind == "x":
         index = catalog.index(constraint.index)
         keys = [part.number for part in index.key]
         operators = [_operator(name, part) for name, part in zip(index.operators, index.key, strict=True)]
+
+    # A foreign key has three equality operators per column: parent with child, parent with parent, and child with
+    # child.
     if is_foreign:
         assert isinstance(table, Table)
         target = catalog.table(constraint.foreign_table)
@@ -546,6 +562,8 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         primary_foreign = [_equality(left, right) for left, right in pairs]
         primary = [_equality(left, left) for left, _ in pairs]
         foreign = [_equality(right, right) for _, right in pairs]
+    match_type = "f" if constraint.match_full else "s"
+
     return (
         constraint.oid,
         constraint.name,
@@ -557,13 +575,14 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         table.oid if isinstance(table, Table) else 0,
         table.oid if isinstance(table, Domain) else 0,
         constraint.index,
-        0 if constraint.kind == "c" else constraint.parent,
+        0 if constraint.kind == "c" else constraint.parent,  # conparentid, which PostgreSQL does not set for checks
         constraint.foreign_table,
         constraint.on_update if is_foreign else " ",
         constraint.on_delete if is_foreign else " ",
-        ("f" if constraint.match_full else "s") if is_foreign else " ",
+        match_type if is_foreign else " ",
         constraint.is_local and not constraint.parent,
         len(inherited_from(catalog, table, constraint)) if isinstance(table, Table) else 0,
+        # connoinherit: checks are inherited by default, and other constraints only among partitions.
         not constraint.is_detached_copy
         and (
             constraint.no_inherit
@@ -633,10 +652,12 @@ def _pg_namespace(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_description")
 def _pg_description(context: Context) -> Iterator[Row]:
     for item in context.catalog.objects.values():
-        if isinstance(item, Role | Database):
+        if isinstance(item, Role | Database):  # Their comments are in pg_shdescription.
             continue
         if item.comment is not None:
             yield (item.oid, class_of(item), 0, item.comment)
+
+        # A column is addressed by its relation and number. The other parts have OIDs of their own.
         if isinstance(item, Table | View | CompositeType):
             columns, oid = (
                 (item.attributes, item.relation) if isinstance(item, CompositeType) else (item.columns, item.oid)

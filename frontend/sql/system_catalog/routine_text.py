@@ -89,24 +89,32 @@ class _Speller:
         """Return the replacement for a part of the tree. `parent` is the bound form of the enclosing expression."""
         if isinstance(node, list):
             return [self._spelled(item, parent) for item in node]
+
+        # A string literal gets a cast to the type that the binder chose, unless it already has one.
         if not isinstance(node, ast.Node) or (isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant)):
             return node
         if isinstance(node, ast.Constant) and node.kind == "string" and node.position in self._spelling.literals:
             return self._cast(node, self._spelling.literals[node.position][0])
         _, query, value = self._spelling.values.get(id(node), (node, None, None))
+        # An argument that is printed as a keyword, such as EXTRACT's field, must stay bare.
         if isinstance(node, ast.FunctionCall) and node.syntax in _KEYWORD_ARGUMENTS:
             for keyword in node.arguments[_KEYWORD_ARGUMENTS[node.syntax] :][:1]:
                 self._spelling.literals.pop(keyword.position, None)
+
         inner = value if isinstance(node, ast.Expression) else parent
         for name in node.__struct_fields__:
             setattr(node, name, self._spelled(getattr(node, name), inner))
         if not isinstance(node, ast.Expression) or value is None:
             return node
+
+        # A parameter is qualified if a table is in scope at any level, since a column could have its name.
         if isinstance(node, ast.ColumnReference | ast.Parameter):
             has_tables = self._has_target
             while query is not None:
                 has_tables, query = has_tables or bool(query.namespace), query.parent
             node = self._parameter(node, value, is_qualified=has_tables)
+
+        # If the bound parent has an implicit cast around this very value, make it explicit.
         for operand in expressions_of(parent) if isinstance(parent, _SHOW_CASTS) else ():
             if isinstance(operand, logical.Cast) and operand.implicit:
                 inputs = expressions_of(operand.operand) if operand.path.function else [operand.operand]

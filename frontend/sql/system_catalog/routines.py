@@ -114,6 +114,8 @@ def pg_get_functiondef(context: Context, oid: int) -> str | None:
     arguments, result = pg_get_function_arguments(context, oid), pg_get_function_result(context, oid)
     lines = [f"CREATE OR REPLACE {kind.upper()} {quote_identifier(schema)}.{quote_identifier(name)}({arguments})"]
     lines += [] if result is None else [f" RETURNS {result}"]
+
+    # Attributes with their default value are omitted. A built-in function has no record, and so only the basic ones.
     flags = [" WINDOW" * (proc.kind == "w"), _VOLATILITIES[proc.volatility], " STRICT" * proc.is_strict]
     if not isinstance(routine, Routine):
         lines += [" LANGUAGE internal", "".join(flags)]
@@ -126,9 +128,12 @@ def pg_get_functiondef(context: Context, oid: int) -> str | None:
         ]
         lines += [f" LANGUAGE {routine.language}", "".join(flags)]
         for setting, value in routine.settings:
+            # Each schema of a path is quoted separately.
             values = split_identifiers(value) or [""] if setting == "search_path" else [value]
             listed = as_shown(context, ", ".join(map(quote_string, values)))
             lines.append(f" SET {quote_identifier(setting)} TO {listed}")
+
+    # The dollar quote must not occur in the body.
     quote = f"${kind}"
     while quote in proc.source:
         quote += "x"
@@ -146,7 +151,10 @@ def proc_rows(catalog: Catalog) -> Iterator[Row]:
         arrays = [
             list(each) if each else None for each in (proc.all_argument_types, proc.argument_modes, proc.argument_names)
         ]
-        source = "aggregate_dummy" if item.kind == "a" else "" if item.is_standard_body else item.body
+        if item.kind == "a":
+            source = "aggregate_dummy"
+        else:
+            source = "" if item.is_standard_body else item.body
         yield (
             item.oid, item.name, item.schema, item.owner, LANGUAGES[item.language], item.cost, item.rows,
             proc.variadic, 0, item.kind, item.is_security_definer, item.is_leakproof, item.is_strict, item.returns_set,

@@ -49,7 +49,7 @@ def sessions_and_streams(node: NodeActivity) -> list[SessionRow]:
 def _pg_stat_activity(context: Context) -> Iterator[Row]:
     """Yield one row per session of the region. Every role sees all sessions, but their details require privileges."""
     for session in [session for node in context.system.activity() for session in sessions_and_streams(node)]:
-        role = context.authority.objects.get(session.role)
+        role = context.authority.objects.get(session.role)  # The role or the database may have been dropped meanwhile.
         database = context.authority.objects.get(session.database)
         who = (
             session.database, None if database is None else database.name, session.process_id, None, session.role,
@@ -58,6 +58,8 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
         if not sees_session_of(context, session.role):
             yield (*who, *[None] * 10, session.xid, None, None, "<insufficient privilege>", None)
             continue
+
+        # (wait_event_type, wait_event). A session that runs no statement is waiting for its client.
         wait: tuple[str | None, str | None] = (None, None)
         if session.state != "active":
             wait = ("Client", "ClientRead")
@@ -69,6 +71,7 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
             wait = ("Timeout", "DpuBudget")
         elif session.awaits_read:
             wait = ("IO", "DataFileRead")
+
         backend = "walsender" if session.is_sender else "client backend"
         yield (
             *who, peer_address(session.client_address), None, session.client_port, session.backend_start,

@@ -42,11 +42,14 @@ def _pg_trigger(context: Context, objects: Objects) -> Iterator[Row]:
 
 @scalar("pg_get_triggerdef(oid)", "pg_get_triggerdef(oid,bool)", context=True)
 def pg_get_triggerdef(context: Context, oid: int, pretty: bool = False) -> str | None:
+    """Return the CREATE TRIGGER statement of a trigger, or None if there is none with this OID."""
     catalog = context.catalog
     found = next((pair for pair in all_triggers(catalog.mentioning(oid)) if pair[1].oid == oid), None)
     if found is None:
         return None
     relation, trigger = found
+
+    # Only the pretty form omits a schema that is on the search path.
     update = f"UPDATE OF {object_ddl.column_list(relation.columns, trigger.columns)}" if trigger.columns else "UPDATE"
     qualified = object_ddl.qualified_name(catalog, relation)
     words = [
@@ -56,6 +59,8 @@ def pg_get_triggerdef(context: Context, oid: int, pretty: bool = False) -> str |
         " OR ".join([update if operation == "UPDATE" else operation for operation in trigger.operations]),
         f"ON {object_ddl.relation_text(context, relation) if pretty else qualified}",
     ]
+
+    # The optional clauses, in the order of the syntax. A constraint trigger shows its deferrability even by default.
     if isinstance(referenced := catalog.objects.get(trigger.foreign_table), Relation):
         words.append(f"FROM {object_ddl.relation_text(context, referenced)}")
     if trigger.constraint:

@@ -143,6 +143,7 @@ def to_tsquery(context: Context, configuration: int, text: str, syntax: str) -> 
     operator, distance = (AND, 0) if syntax == "plain" else (PHRASE, 1)
 
     def operand(words: str, weights: int = 0, is_prefix: bool = False) -> Node | None:
+        # The lexemes of one operand are joined by AND or as a phrase. In a phrase, a stop word widens the distance.
         tree: Node | None = None
         gap = 0
         for lexeme in lexemes_of(context, words):
@@ -152,6 +153,7 @@ def to_tsquery(context: Context, configuration: int, text: str, syntax: str) -> 
                 tree, gap = term if tree is None else Operation(operator, (tree, term), gap), 0
         return tree
 
+    # Only the syntaxes with operators are split into tokens. In the others, the whole text is one operand.
     tokens: Iterable[Token]
     if syntax == "operators":
         tokens = tsquery.tokens(text, operand)
@@ -162,6 +164,8 @@ def to_tsquery(context: Context, configuration: int, text: str, syntax: str) -> 
         ]
     else:
         tokens = [operand(text)] if text else []
+
+    # An operand of only stop words is None in the tree, and is then removed together with its operator.
     trees = tsquery.parse(tokens)
     if not trees:
         return tsquery.without_lexemes(context, text)

@@ -40,12 +40,16 @@ def lexizer(template: str, options: Mapping[str, str], ctype: CharacterType = AS
     described, known = _PARAMETERS[template]
     for name in options.keys() - known:
         raise SqlError("22023", f'unrecognized {described} parameter: "{name}"')
+
+    # The function returns a lexeme, "" for a stop word, or None for a token that the dictionary does not recognize.
     if template == "unaccent":
         if "rules" not in options:
             raise SqlError("22023", "missing Rules parameter")
         if options["rules"] != "unaccent":
             raise unsupported(f'the rules file "{options["rules"]}"')
         return lambda token: None if (plain := unaccent(token)) == token else plain
+
+    # simple and snowball both lower the case and remove stop words. Only snowball stems.
     stop_words = _stop_words(options["stopwords"]) if "stopwords" in options else frozenset()
     stem = _stemmer(options) if template == "snowball" else None
     accepts = _BOOLEANS.get(options.get("accept", "on").lower())

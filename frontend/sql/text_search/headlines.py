@@ -75,13 +75,19 @@ def _locations(node: Node, positions: Positions) -> list[Matches] | None:
     """Return lists of matches such that a cover contains one match of each list; None if the query does not match."""
     if isinstance(node, Term) or node.operator == PHRASE:
         found = phrase_matches(node, positions)
-        return None if found is None or not found.exist else [] if found.is_negated else [found]
+        if found is None or not found.exist:
+            return None
+        return [] if found.is_negated else [found]
+
+    # An empty list is a match that needs no word, as that of a negation.
     left = _locations(node.operands[0], positions)
     if node.operator == NOT:
         return [] if left is None else None
     right = _locations(node.operands[1], positions)
     if node.operator == AND:
         return None if left is None or right is None else left + right
+
+    # OR: either side can supply the match. (a & b) | c is distributed to (a | c) & (b | c).
     if not left or not right:
         return left or right or (None if left is None and right is None else [])
     return [Matches({*one.ends, *other.ends}, False, max(one.width, other.width)) for one in left for other in right]
@@ -121,6 +127,7 @@ class Headline:
     def text(self) -> str:
         """Choose the excerpts and return them."""
         options = self._options
+        # Show several fragments, the whole document, or the best single excerpt. Without a match, show the beginning.
         if options.maxfragments:
             self._choose_fragments()
         elif options.highlightall:
@@ -130,6 +137,8 @@ class Headline:
             self._shown.update(range(first, last + 1))
         if not self._shown:
             self._shown.update(range(self._after_words(0, options.minwords)))
+
+        # A delimiter marks each gap between the shown tokens. A compound word or URL is printed by its parts.
         parts: list[str] = []
         is_inside = has_begun = False
         for index, (kind, token, is_hit) in enumerate(self._tokens):

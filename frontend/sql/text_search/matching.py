@@ -155,7 +155,9 @@ def needs_only_lexemes(query: bytes) -> bool:
         if node.operator in (NOT, PHRASE):
             return math.inf
         left, right = map(group_count, node.operands)
-        return left + right if node.operator == AND else left * right if left * right <= _GROUPS_MAX else math.inf
+        if node.operator == AND:
+            return left + right
+        return left * right if left * right <= _GROUPS_MAX else math.inf
 
     tree = tree_of(query)
     return tree is not None and group_count(tree) < math.inf
@@ -182,6 +184,9 @@ def rewritten(tree: Node | None, target: Node | None, substitute: Node | None) -
             return substitute
         if isinstance(node, Term):
             return node
+
+        # The target may also be a subset of this node's operands, as `a & b` is of `a & c & b`. Remove its operands one
+        # by one, and restore them all if one is missing.
         rest: list[Any] = list(node.operands)
         added: list[Node] = []
         if isinstance(wanted, Operation) and wanted.operator == node.operator in (AND, OR):
@@ -194,6 +199,8 @@ def rewritten(tree: Node | None, target: Node | None, substitute: Node | None) -
             else:
                 added = [] if substitute is None else [_flattened(substitute, merges=False)]
                 rest = sorted(rest + added, key=node_key, reverse=True)
+
+        # The substitute is not searched again. An empty one removes operands, and an operator with too few goes too.
         kept = [each if added and each is added[0] else replaced(each) for each in rest]
         operands = tuple([each for each in kept if each is not None])
         if len(operands) < (1 if node.operator == NOT else 2):

@@ -89,8 +89,10 @@ class _Shapes(dict[int, str]):
         elif category[0] == "L" or category in ("Nd", "Nl") or character.isupper() or character.islower():
             shape = _LETTER
         elif category[0] == "M" or category == "Cf":
-            continues = category != "Mc" or character in _SPACING_MARKS
-            shape = _LETTER if icu().Char.isUAlphabetic(code) else _MARK if continues else _OTHER
+            if icu().Char.isUAlphabetic(code):
+                shape = _LETTER
+            else:
+                shape = _MARK if category != "Mc" or character in _SPACING_MARKS else _OTHER
         else:
             shape = _SPACE if character.isspace() and character not in "\x85\xa0\u2007\u202f" else _OTHER
         if code < 0x10000:
@@ -109,7 +111,9 @@ def _shape_of(text: str, is_unicode: bool) -> str:
 
 def _by_content(kinds: tuple[TokenType, ...], shape: str) -> TokenType:
     """Choose the first of `kinds` for ASCII letters, the second for any letters, and the third if there are digits."""
-    return kinds[2 if re.search("[0-9]", shape) else 0 if shape.isascii() else 1]
+    if re.search("[0-9]", shape):
+        return kinds[2]
+    return kinds[0] if shape.isascii() else kinds[1]
 
 
 def _host_end(shape: str, start: int) -> int | None:
@@ -129,13 +133,14 @@ def _address(shape: str, start: int) -> tuple[TokenType, int] | None:
 
 def _scan(text: str, is_unicode: bool) -> Iterator[tuple[TokenType | None, str]]:
     """Yield (type, text) for each token. A run of words and blanks is one token of type None."""
+    # The patterns match `shape`, which has a stand-in for each non-ASCII character, at the same places as `text`.
     shape = _shape_of(text, is_unicode)
     place, is_script = 0, False
     while place < len(shape):
         start = place
         if shape[start] == "<" and (script := _SCRIPT.match(shape, start)):
             is_script = not script[1]
-        if is_script:
+        if is_script:  # Inside a script or style element, everything but tags is blank.
             found = _TOKEN.match(shape, start) if shape[start] == "<" else None
             is_tag = found is not None and found.lastgroup == "tag"
             found = found if is_tag else _IGNORED.match(shape, start)
@@ -146,6 +151,7 @@ def _scan(text: str, is_unicode: bool) -> Iterator[tuple[TokenType | None, str]]
             place = found.end()
             yield None, text[start:place]
         elif _BEFORE_ADDRESS.match(shape, start) and (address := _address(shape, start)):
+            # A host with a path gives three tokens: the whole URL, the host and the path.
             kind, place = address
             path = _URL_PATH.match(shape, place) if kind is TokenType.HOST else None
             if path is not None:
@@ -157,7 +163,7 @@ def _scan(text: str, is_unicode: bool) -> Iterator[tuple[TokenType | None, str]]
         else:
             found = _TOKEN.match(shape, start)
             assert found is not None
-            if found.lastgroup == "compound":
+            if found.lastgroup == "compound":  # A hyphenated word is followed by each of its parts.
                 yield _by_content(_COMPOUNDS, found[0]), text[start : found.end()]
                 while part := _COMPOUND_PART.match(shape, place):
                     place = part.end()

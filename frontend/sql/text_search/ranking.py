@@ -49,7 +49,9 @@ def ranker(query: bytes, method: int = 0, weights: Weights = DEFAULT_WEIGHTS) ->
         rank = _by_proximity(needles, weights)
     else:
         rank = _by_frequency(needles, weights)
-    return (lambda vector: _normalized(rank(vector), vector, method, 2, single) if vector else 0.0) if method else rank
+    if not method:
+        return rank
+    return lambda vector: _normalized(rank(vector), vector, method, 2, single) if vector else 0.0
 
 
 def _by_frequency(needles: list[bytes], weights: Weights) -> Callable[[bytes], float]:
@@ -80,12 +82,16 @@ def _by_frequency(needles: list[bytes], weights: Weights) -> Callable[[bytes], f
 
 
 def _by_proximity(needles: list[bytes], weights: Weights) -> Callable[[bytes], float]:
+    """Return a ranking by how close the terms are to each other, like PostgreSQL's calc_rank_and."""
+
     @cache
     def score(one: int, other: int, distance: int) -> float:
         nearness = single(1e-30 if distance > _NEAR_MAX else 1 / (1.005 + 0.05 * math.exp(distance / 1.5 - 2)))
         return single(math.sqrt(single(single(weights[one] * weights[other]) * nearness)))
 
     def rank(vector: bytes) -> float:
+        # Each pair of occurrences of different terms has a score, and the scores combine like independent
+        # probabilities. An occurrence is its position shifted left by two bits, plus its weight.
         total = -1.0
         earlier: list[list[int]] = []
         for wanted in needles:
@@ -103,7 +109,9 @@ def _by_proximity(needles: list[bytes], weights: Weights) -> Callable[[bytes], f
                                 total = pair if total < 0 else single(1 - (1 - total) * (1 - pair))
             if own is not None:
                 earlier.append(own)
-        return total if total >= 0 else single(1e-20) if vector else 0.0
+        if total >= 0:
+            return total
+        return single(1e-20) if vector else 0.0
 
     return rank
 
@@ -116,6 +124,9 @@ def _needles(query: bytes) -> list[tuple[Term, bytes]]:
 def cover_density(vector: bytes, query: bytes, method: int = 0, weights: Weights = DEFAULT_WEIGHTS) -> float:
     """Compute ts_rank_cd: the sum over the query's covers of their mean weight, reduced by the other words in them."""
     tree, wanted = tree_of(query), _needles(query)
+
+    # Collect the occurrences of the query's terms. Each has its position above two bits of weight, so they sort by
+    # position. A term may be restricted to some weights, and 15 is the mask of all four.
     matched: dict[tuple[int, int], list[Term]] = {}
     for term, own in wanted:
         for place, encoded in entries_with(vector, own).items():
@@ -125,6 +136,9 @@ def cover_density(vector: bytes, query: bytes, method: int = 0, weights: Weights
     if tree is None or not matched:
         return 0.0
     found = [(key[0], matched[key]) for key in sorted(matched)]
+
+    # A cover is a shortest span that satisfies the query. Its score uses the harmonic mean of the weights, and `noise`
+    # is the number of other words in it, which is negative if lexemes share a position.
     total = inverse_distances = previous = 0.0
     count = 0
     for first, last in _covers(tree, found):
@@ -136,6 +150,8 @@ def cover_density(vector: bytes, query: bytes, method: int = 0, weights: Weights
         if count and middle > previous:
             inverse_distances += 1 / (middle - previous)
         previous, count = middle, count + 1
+
+    # One of the normalizations divides by the harmonic mean of the distances between covers.
     if not method:
         return single(total)
     if method & _BY_DISTANCE and inverse_distances:

@@ -205,8 +205,8 @@ class _Reader:
         raise _bad_value(shown, node, "The given value did not match any of the allowed values for this field.")
 
     def _mode(self, node: Node) -> None:
-        iso = True if node.pattern in _ISO else False if node.pattern in _GREGORIAN else None
-        if iso is None:
+        iso = node.pattern in _ISO
+        if not iso and node.pattern not in _GREGORIAN:  # The pattern fits both conventions.
             return
         if self.found.iso not in (None, iso):
             raise SqlError(
@@ -333,15 +333,18 @@ def _year_of(found: ParsedFields) -> int | None:
     """Return the astronomical year (0 is 1 BC), or None if neither year nor century was given."""
     year, century = found.get("year"), found.get("CC")
     if year:
+        # CC counts only next to a year of at most two digits. The 21st century is 2001 to 2100, so the year 00 is a
+        # century's last. Before Christ, the years count backward.
         if century and found.year_digits <= 2:
             century = -century if found.before_christ else century
             short = year % 100
             if short:
                 return short + (century - 1) * 100 if century >= 0 else (century + 1) * 100 - short + 1
             return century * 100 + (0 if century >= 0 else 1)
+        # Otherwise the year stands alone. There is no year 0 between 1 BC and 1 AD.
         year = -year if found.before_christ else year
         return year + 1 if year < 0 else year
-    if century:
+    if century:  # A century alone means its first year.
         century = -century if found.before_christ else century
         return (century - 1) * 100 + 1 if century >= 0 else century * 100 + 1
     return None
@@ -366,19 +369,24 @@ def _date_of(found: ParsedFields, text: str) -> int:
     """Return the date that the fields describe, as days since 2000-01-01."""
     year, month, day = _year_of(found), found.get("month") or 1, found.get("day") or 1
     year_day = found.get("yearday")
+
+    # As in PostgreSQL's do_to_timestamp, later fields override earlier ones: the Julian day, then the weeks.
     if found.get("J"):
         year, month, day = civil_from_days(found.get("J") - JULIAN_DAY_OF_EPOCH)
     week = found.get("week")
     if week:
         if found.iso:
             weekday = found.get("weekday")
+            # `weekday` counts from Sunday = 1, but ISO weeks begin on Monday.
             offset = (weekday + 5) % 7 if weekday else 0
             year, month, day = civil_from_days(first_iso_day(year or 0) + (week - 1) * 7 + offset)
-        else:
+        else:  # WW counts from January 1, whichever weekday that is.
             year_day = (week - 1) * 7 + 1
-    if found.get("W"):
+    if found.get("W"):  # The week of the month gives its first day, unless there is a day too.
         day = (found.get("W") - 1) * 7 + 1
         day = found.get("day") or day
+
+    # A day of the year applies unless both a month and a day were given.
     if year_day and (month <= 1 or day <= 1):
         if year is None and not found.before_christ:
             raise SqlError("22007", "cannot calculate day of year without year information")
@@ -387,6 +395,8 @@ def _date_of(found: ParsedFields, text: str) -> int:
         if not 1 <= year_day <= last:
             raise _overflow(text)
         return start + year_day - 1
+
+    # Without a year, the date is in 1 BC.
     if year is None:
         year = 0
     if not 1 <= month <= 12 or not 1 <= day <= days_in_month(year, month):

@@ -102,6 +102,7 @@ def _millennium(year: int) -> int:
 
 def _date_field(unit: str, days: int) -> int:
     """Return a field that depends only on the date."""
+    # Sunday is 0 in `dow` and 7 in `isodow`. Around New Year, an ISO week can belong to the adjacent year.
     if unit == "dow":
         return day_of_week(days)
     if unit == "isodow":
@@ -110,6 +111,8 @@ def _date_field(unit: str, days: int) -> int:
         return iso_week(days)[1]
     if unit == "isoyear":
         return _shown_year(iso_week(days)[0])
+
+    # The other fields come from the calendar date. Its year is astronomical, so 0 must be shown as -1 (1 BC).
     year, month, day = civil_from_days(days)
     if unit == "year":
         return _shown_year(year)
@@ -135,7 +138,9 @@ def _clock_field(unit: str, time: int) -> Fraction:
     if unit == "minute":
         return time // (60 * MICROSECONDS_PER_SECOND) % 60, 0
     seconds = time % (60 * MICROSECONDS_PER_SECOND)
-    return seconds, 6 if unit == "second" else 3 if unit == "millisecond" else 0
+    if unit == "second":
+        return seconds, 6
+    return seconds, 3 if unit == "millisecond" else 0
 
 
 def _zone_field(unit: str, offset: int) -> int:
@@ -170,16 +175,19 @@ def _timestamp_part(text: str, utc: int, zone: Zone | None, numeric: bool) -> De
         return _infinite(unit, utc > 0, numeric)
     if unit in _ZONE_FIELDS and zone is None:
         raise _not_supported(text, type_name)
+
+    # EXTRACT returns numeric, and date_part a float. A field is computed as (integer, number of decimal places).
     convert: Callable[[Fraction], Decimal | float] = _exact if numeric else _rough
-    if unit == "epoch":
+    if unit == "epoch":  # The only field that does not depend on the time zone.
         return convert((utc - UNIX_EPOCH_MICROSECONDS, 6))
+
     offset = 0 if zone is None else zone.offset_at(utc)
     if unit in _ZONE_FIELDS:
         return convert((_zone_field(unit, offset), 0))
     days, time = divmod(utc + offset * MICROSECONDS_PER_SECOND, MICROSECONDS_PER_DAY)
     if unit in CLOCK_UNITS:
         return convert(_clock_field(unit, time))
-    if unit == "julian":
+    if unit == "julian":  # The Julian date includes the time, as a fraction of a day.
         julian = days + JULIAN_DAY_OF_EPOCH
         if numeric:
             return numeric_add(Decimal(julian), numeric_divide(Decimal(time), Decimal(MICROSECONDS_PER_DAY)))
@@ -303,12 +311,14 @@ def _truncate_days(text: str, unit: str, days: int, type_name: str) -> int:
     if unit == "day":
         return days
     if unit == "week":
-        return days - (days + 5) % 7
+        return days - (days + 5) % 7  # Weeks begin on Monday, and day 0 (2000-01-01) was a Saturday.
     year, month, _ = civil_from_days(days)
     if unit == "month":
         return days_from_civil(year, month, 1)
     if unit == "quarter":
         return days_from_civil(year, (month - 1) // 3 * 3 + 1, 1)
+
+    # A decade begins in a year that ends in 0, but a century or millennium in one that ends in 1, such as 2001.
     if unit == "decade":
         year = _decade(year) * 10
     elif unit == "century":

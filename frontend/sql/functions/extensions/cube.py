@@ -252,7 +252,9 @@ def location(context: Context, latitude: float, longitude: float) -> bytes:
 @scalar("earthdistance.latitude(earth)")
 def latitude_of(value: bytes) -> float:
     sine = divide(_limit(0, value, 3), EARTH_RADIUS_METERS)
-    return -90.0 if sine < -1 else _degrees(math.asin(sine)) if sine <= 1 else 90.0
+    if sine < -1:
+        return -90.0
+    return _degrees(math.asin(sine)) if sine <= 1 else 90.0
 
 
 @scalar("earthdistance.longitude(earth)")

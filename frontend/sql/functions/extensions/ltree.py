@@ -50,7 +50,9 @@ def subpath(value: str, start: int, length: int | None = None) -> str:
     count = nlevel(value)
     for _ in range(2):  # PostgreSQL wraps around twice.
         start += count if start < 0 else 0
-    return subltree(value, start, count if length is None else count + length if length < 0 else start + length)
+    if length is None:
+        return subltree(value, start, count)
+    return subltree(value, start, count + length if length < 0 else start + length)
 
 
 @scalar("ltree.index(ltree,ltree)", "ltree.index(ltree,ltree,int4)")

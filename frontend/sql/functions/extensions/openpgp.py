@@ -148,8 +148,11 @@ def _packets(data: bytes) -> list[tuple[int, bytes]]:
         while place < len(data):
             header = data[place]
             place += 1
-            if not header & 0x80:
+            if not header & 0x80:  # The top bit is set in every header (RFC 4880, 4.2).
                 raise _corrupt()
+
+            # The old format has the tag in bits 5 to 2. The two low bits give the width of the length, or say that the
+            # packet extends to the end.
             if not header & 0x40:
                 width = 1 << (header & 3)
                 size = len(data) - place if width == 8 else int.from_bytes(data[place : place + width])
@@ -157,6 +160,9 @@ def _packets(data: bytes) -> list[tuple[int, bytes]]:
                 found.append((header >> 2 & 15, data[place : place + size]))
                 place += size
                 continue
+
+            # In the new format, the length's first byte selects its form: one, two or five bytes, or from 224 to 254 a
+            # partial length, after whose data another length follows.
             body = b""
             while True:
                 first = data[place]
@@ -189,6 +195,9 @@ def _first_packet(data: bytes) -> tuple[int, bytes]:
 def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]:
     """Decrypt a message and return (format byte, data) of the literal data packet inside."""
     _options(options)
+
+    # The key packet is: version, cipher, kind of key derivation, digest, and then perhaps a salt and an iteration
+    # count.
     packets = dict(_packets(message))
     head, body = packets.get(_KEY, b""), packets.get(_PROTECTED, b"")
     if len(head) >= 4 and _UNPROTECTED in packets:
@@ -199,16 +208,21 @@ def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]
         raise unsupported("this kind of OpenPGP message")
     if len(head) < _KEY_PACKET_BYTES[head[2]]:
         raise _corrupt()
+
+    # The plain text is 16 random bytes, a repeat of their last two, the packets, and 22 bytes that end in a SHA-1
+    # digest. A wrong password fails the same test as damaged data.
     salt, count = head[4:12] if head[2] else b"", _count(head[12]) if head[2] == 3 else 0
     text = _deciphered(_key_of(password, _DIGESTS[head[3]], salt, count, _KEY_BYTES[head[1]]), body[1:])
     digest = hashlib.sha1(text[:-20], usedforsecurity=False).digest()
     if len(text) < 40 or text[14:16] != text[16:18] or not hmac.compare_digest(digest, text[-20:]):
         raise _corrupt()
+
     tag, inner = _first_packet(text[18:-22])
     if tag == _COMPRESSED:
-        if inner[0] not in (1, 2):
+        if inner[0] not in (1, 2):  # ZIP (raw deflate) or ZLIB
             raise unsupported("this compression of an OpenPGP message")
         tag, inner = _first_packet(_unpacked(inner[1:], -15 if inner[0] == 1 else 15))
+    # A literal packet is: format, length of the file name, that name, four bytes of date, and the data.
     if tag != _LITERAL or len(inner) < 6 or len(inner) < 6 + inner[1]:
         raise _corrupt()
     return inner[:1], inner[6 + inner[1] :]

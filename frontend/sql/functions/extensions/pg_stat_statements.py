@@ -21,7 +21,8 @@ def pg_stat_statements(context: Context, with_text: bool) -> Iterator[tuple[Any,
     sees_all = principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
     for each in context.system.statements():
         is_seen = sees_all or principal.has_privileges_of(each.role)
-        text = (each.text if is_seen else "<insufficient privilege>") if with_text else None
+        visible_text = each.text if is_seen else "<insufficient privilege>"
+        text = visible_text if with_text else None
         yield (
             each.role, each.database, True, each.number if is_seen else None, text, 0, 0.0, 0.0, 0.0, 0.0, 0.0,
             each.calls, each.total_ms, each.min_ms, each.max_ms, each.mean_ms, each.deviation_ms, None,

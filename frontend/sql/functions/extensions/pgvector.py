@@ -80,7 +80,9 @@ def _squared_distance(kind: VectorType, left: bytes, right: bytes) -> float:
 def _cosine_distance(kind: VectorType, left: bytes, right: bytes) -> float:
     product, squares = _products(kind, left, right)
     similarity = product / math.sqrt(squares) if squares else math.nan
-    return 0.0 if similarity > 1 else 2.0 if similarity < -1 else 1 - similarity
+    if similarity > 1:  # Rounding can put the cosine outside its range.
+        return 0.0
+    return 2.0 if similarity < -1 else 1 - similarity
 
 
 def _l1_distance(kind: VectorType, left: bytes, right: bytes) -> float:

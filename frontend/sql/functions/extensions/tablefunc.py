@@ -73,6 +73,8 @@ def crosstab_by_category(context: Context, query: str, categories: str, *, colum
     """Yield a row for each run of rows with the same name. Each value goes to the column of its category."""
     if len(columns) < 2:
         raise SqlError("42601", "query-specified return tuple and crosstab function are not compatible")
+
+    # The order of the categories is that of the value columns.
     no_categories = SqlError("42601", 'provided "categories" SQL must return 1 column of at least one row')
     places: dict[str | None, int] = {}
     for category, *others in _query(context, categories)[1]:
@@ -83,6 +85,8 @@ def crosstab_by_category(context: Context, query: str, categories: str, *, colum
         if category in places:
             raise SqlError("42710", "duplicate category name")
         places[category] = len(places)
+
+    # The source has a row name, any extra columns, a category and a value. An empty source passes without checks.
     types, rows = _query(context, query)
     if not types:
         return
@@ -92,6 +96,8 @@ def crosstab_by_category(context: Context, query: str, categories: str, *, colum
     if (width := len(types) - 2 + len(places)) != len(columns):
         detail = f"Query-specified return tuple has {len(columns)} columns but crosstab returns {width}."
         raise SqlError("42601", "invalid return type", detail=detail)
+
+    # The extra columns come from the first row of each run. Unknown categories are ignored.
     for _, run in groupby(rows, itemgetter(0)):
         leading: Texts = []
         values: Texts = [None] * len(places)

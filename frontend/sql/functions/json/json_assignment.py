@@ -29,7 +29,10 @@ def assign_member(document: str | None, path: tuple[Step, ...], new: str | None)
     if None in path:
         raise SqlError("22004", "jsonb subscript in assignment must not be null")
     steps = [str(step) for step in path]
-    value = parse_json(document) if document is not None else [] if isinstance(path[0], int) else {}
+    if document is not None:
+        value = parse_json(document)
+    else:
+        value = [] if isinstance(path[0], int) else {}
     return dump_json(_assigned(value, steps, 0, None if new is None else parse_json(new)))
 
 

@@ -164,7 +164,9 @@ def key_text(key: Any, oid: int, context: Context) -> str:
         raise SqlError("22023", "key value must be scalar, not array, composite, or json")
     if oid in (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ):
         return _iso_datetime_text(key, oid, context)
-    return ("true" if key else "false") if oid == oids.BOOL else output_text(key, oid, context)
+    if oid == oids.BOOL:
+        return "true" if key else "false"
+    return output_text(key, oid, context)
 
 
 def _pairs(

@@ -338,6 +338,8 @@ def _change(value: Any, path: list[str | None], level: int, operation: int, new:
     if step is None:
         raise SqlError("22004", f"path element at position {level + 1} is null")
     is_last = level == len(path) - 1
+
+    # Only the last step can add, replace or delete a key. If an earlier one is missing, nothing changes.
     if isinstance(value, dict):
         present = step in value
         if is_last:
@@ -351,12 +353,13 @@ def _change(value: Any, path: list[str | None], level: int, operation: int, new:
                 )
             return value if not present and operation == _SET_EXISTING else value | {step: new}
         return value | {step: _change(value[step], path, level + 1, operation, new)} if present else value
+
     if isinstance(value, list):
         index = path_index(step)
         if index is None:
             raise SqlError("22P02", f'path element at position {level + 1} is not an integer: "{step}"')
         return _change_array(value, index, is_last, path, level, operation, new)
-    return value
+    return value  # A path that runs into a scalar changes nothing either.
 
 
 def _change_array(

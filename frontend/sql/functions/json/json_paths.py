@@ -9,7 +9,7 @@ errors always reach the client.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
@@ -88,8 +88,11 @@ class _Scope(NamedTuple):
 
 
 def _items(node: Node, scope: _Scope) -> Iterator[Any]:
+    """Yield the sequence of items that a path expression evaluates to."""
     kind, parts = node
     if kind == "chain":
+        # Each accessor filters the sequence lazily. `.**` yields values of every kind, so later accessors skip those
+        # that they do not fit, even in strict mode.
         items = _items(parts[0], scope)
         for accessor in parts[1:]:
             items = _accessed(accessor, items, scope)
@@ -106,14 +109,15 @@ def _items(node: Node, scope: _Scope) -> Iterator[Any]:
         yield scope.variables[parts[0]]
     elif kind == "last":
         yield JsonNumber(scope.last)
-    elif kind in PREDICATES:
+    elif kind in PREDICATES:  # A predicate as a whole path gives true, false or null.
         yield _truth(node, scope)
-    elif kind == "sign":
+    elif kind == "sign":  # A unary operator applies to each item of a sequence.
         for item in _operands(parts[1], scope):
             if type(item) is not JsonNumber:
                 raise _PathError("2203B", f"operand of unary jsonpath operator {parts[0]} is not a numeric value")
             yield item if parts[0] == "+" else json_number(Decimal(item).copy_negate())
     else:
+        # A binary operator needs exactly one number on each side.
         sides = [_operands(part, scope) for part in parts]
         for name, side in zip(("left", "right"), sides, strict=True):
             if len(side) != 1 or type(side[0]) is not JsonNumber:
@@ -144,6 +148,7 @@ def _operands(node: Node, scope: _Scope) -> list[Any]:
 def _accessed(accessor: Node, items: Iterator[Any], scope: _Scope) -> Iterator[Any]:
     """Apply an accessor to each item."""
     kind, parts = accessor
+    # Lax mode unwraps arrays, except for the accessors that look at the array itself.
     if scope.is_lax and kind not in ("[]", "[*]", "**") and (kind != "method" or parts[0] not in ("type", "size")):
         items = _unwrapped(items)
     for item in items:
@@ -154,16 +159,16 @@ def _accessed(accessor: Node, items: Iterator[Any], scope: _Scope) -> Iterator[A
             yield from _descendants(item, 0, *parts)
         elif kind == "method":
             yield from _method(item, scope, *parts)
-        elif kind in ("[]", "[*]"):
+        elif kind in ("[]", "[*]"):  # Lax mode treats any other item as an array of one element.
             if type(item) is list or scope.is_lax:
                 array = item if type(item) is list else [item]
                 yield from _elements(array, parts, scope) if parts else array
             elif not scope.is_lenient:
                 described = "array accessor" if parts else "wildcard array accessor"
                 raise _PathError("22039", f"jsonpath {described} can only be applied to an array")
-        elif type(item) is dict and (not parts or parts[0] in item):
+        elif type(item) is dict and (not parts or parts[0] in item):  # `.key`, or `.*` if there are no parts
             yield from (item[parts[0]],) if parts else item.values()
-        elif not scope.is_lenient:
+        elif not scope.is_lenient:  # Lax mode skips an item that the accessor does not fit.
             if type(item) is dict:
                 raise _PathError("2203A", f'JSON object does not contain key "{parts[0]}"')
             sqlstate, described = ("2203A", "member accessor") if parts else ("2203C", "wildcard member accessor")
@@ -171,7 +176,10 @@ def _accessed(accessor: Node, items: Iterator[Any], scope: _Scope) -> Iterator[A
 
 
 def _descendants(item: Any, level: int, first: int, last: int) -> Iterator[Any]:
-    children = item.values() if type(item) is dict else item if type(item) is list else None
+    if type(item) is dict:
+        children: Iterable[Any] | None = item.values()
+    else:
+        children = item if type(item) is list else None
     if (first <= level <= last) or (first == last == LAST_LEVEL and children is None and level > 0):
         yield item
     for child in children if children is not None and level < last else ():
@@ -196,19 +204,22 @@ def _elements(array: list[Any], subscripts: tuple[tuple[Node, Node | None], ...]
 
 
 def _method(item: Any, scope: _Scope, name: str, template: str | None = None) -> Iterator[Any]:
+    """Yield the results of an item method, such as `.size()`, for one item."""
+
     def wrong(sqlstate: str, wanted: str) -> SqlError:
         return _PathError(sqlstate, f"jsonpath item method .{name}() can only be applied to {wanted}")
 
     if name == "type":
         yield sql_name(item.type) if type(item) is _Datetime else _TYPE_NAMES[type(item)]
     elif name == "size":
-        if type(item) is list or scope.is_lax:
+        if type(item) is list or scope.is_lax:  # In lax mode, any other item counts as an array of one element.
             yield JsonNumber(len(item) if type(item) is list else 1)
         elif not scope.is_lenient:
             raise wrong("22039", "an array")
     elif name == "keyvalue":
         if type(item) is not dict:
             raise wrong("2203C", "an object")
+        # `id` tells which object a pair came from. The object is kept, so that Python cannot reuse its `id()`.
         number, _ = scope.object_ids.setdefault(
             id(item), (0 if item is scope.root else len(scope.object_ids) + 1, item)
         )
@@ -218,10 +229,10 @@ def _method(item: Any, scope: _Scope, name: str, template: str | None = None) ->
             raise wrong("22031", "a string")
         yield _datetime(item, template)
     elif name == "double":
-        if not isinstance(item, str):
+        if not isinstance(item, str):  # A `JsonNumber` is a string too.
             raise wrong("22036", "a string or numeric value")
         yield _double(item)
-    elif type(item) is JsonNumber:
+    elif type(item) is JsonNumber:  # The remaining methods are abs, ceiling and floor.
         yield json_number(_ROUNDING[name](Decimal(item)))
     else:
         raise wrong("22036", "a numeric value")
@@ -256,17 +267,22 @@ def _datetime(text: str, template: str | None) -> _Datetime:
 
 
 def _truth(node: Node, scope: _Scope) -> bool | None:
+    """Evaluate a predicate in three-valued logic. None is unknown."""
     kind, parts = node
     if kind in ("&&", "||"):
-        decisive = kind == "||"
+        decisive = kind == "||"  # The value of one side that settles the result.
         left = _truth(parts[0], scope)
         if left is decisive:
             return left
         right = _truth(parts[1], scope)
         return right if right is decisive or left is not None else None
-    if kind in ("!", "is unknown"):
+    if kind == "is unknown":
+        return _truth(parts[0], scope) is None
+    if kind == "!":
         inner = _truth(parts[0], scope)
-        return inner is None if kind != "!" else None if inner is None else not inner
+        return None if inner is None else not inner
+
+    # The other predicates test sequences. An error in an operand makes the result unknown.
     test: Callable[[Any, Any], bool | None]
     try:
         if kind == "exists":
@@ -280,6 +296,9 @@ def _truth(node: Node, scope: _Scope) -> bool | None:
             test, others = partial(_compare, kind, scope.session), _operands(parts[1], scope)
     except _PathError:
         return None
+
+    # One true pair of items suffices. Lax mode stops there, but in strict mode any unknown pair makes the result
+    # unknown.
     found: bool | None = False
     for pair in product(items, others):
         outcome = test(*pair)

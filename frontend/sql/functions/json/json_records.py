@@ -121,12 +121,14 @@ def _row(context: Context, text: str, columns: Sequence[Column], base: tuple[Any
         raise SqlError("22023", f"cannot call populate_composite on {what}")
     checked_record(context, tuple([oid for _, oid, _ in columns]), base)
     given = {key: text[start:end] for key, (start, end) in members(text)}
-    return tuple(
-        _value(context, given.get(name, "null"), oid, typmod, name, None if base is None else base[place])
-        if name in given or base is None  # Convert missing members as null, so that domain constraints are checked.
-        else base[place]
-        for place, (name, oid, typmod) in enumerate(columns)
-    )
+    values = []
+    for place, (name, oid, typmod) in enumerate(columns):
+        old = None if base is None else base[place]
+        if name in given or base is None:  # Convert missing members as null, so that domain constraints are checked.
+            values.append(_value(context, given.get(name, "null"), oid, typmod, name, old))
+        else:
+            values.append(old)
+    return tuple(values)
 
 
 def _rows(

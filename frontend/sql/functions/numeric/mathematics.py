@@ -41,7 +41,9 @@ scalar("dcbrt(float8)", "cbrt(float8)")(math.cbrt)
 
 @scalar("sign(float8)")
 def sign(value: float) -> float:
-    return 1.0 if value > 0 else -1.0 if value < 0 else 0.0
+    if value > 0:
+        return 1.0
+    return -1.0 if value < 0 else 0.0
 
 
 @scalar("dsqrt(float8)", "sqrt(float8)")

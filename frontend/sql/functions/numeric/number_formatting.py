@@ -85,7 +85,10 @@ def parse_template(text: str) -> Template:
 
 
 def _apply(template: Template, key: str) -> None:
+    """Record one pattern in the template. Raise an error if it conflicts with an earlier one."""
     signed = template.plus or template.minus or template.brackets
+
+    # Digit positions count toward the part that has been reached: before the point, after it, or after V.
     if key == "9":
         if template.brackets:
             raise _conflict('"9" must be ahead of "PR"')
@@ -98,6 +101,7 @@ def _apply(template: Template, key: str) -> None:
     elif key == "0":
         if template.brackets:
             raise _conflict('"0" must be ahead of "PR"')
+        # Leading zeros are shown from the first 0 on.
         if template.zero_start < 0 and not template.has_point:
             template.zero_start = template.before
         if template.has_point:
@@ -115,6 +119,7 @@ def _apply(template: Template, key: str) -> None:
         template.fill_mode = True
     elif key == "B":
         template.blank = True
+    # The sign patterns. S is attached to the digits, MI, PL and SG have fixed places, and PR encloses the number.
     elif key == "S":
         if template.sign_anchor:
             raise _conflict('cannot use "S" twice')
@@ -133,6 +138,7 @@ def _apply(template: Template, key: str) -> None:
         template.brackets = True
     elif key == "RN":
         template.roman = True
+    # V multiplies by a power of ten instead of placing a point.
     elif key == "V":
         if template.has_point:
             raise _conflict('cannot use "V" and decimal point together')
@@ -226,6 +232,9 @@ class _Writer:
         template = self.template
         self.in_number = False
         self._write_sign()
+
+        # The positions that the number does not fill are blank, or zeros from the template's first 0 on. FM omits
+        # blanks.
         zeros = template.zero_start >= 0 and template.zero_start <= self.place
         if self.place < self.blank_places and not zeros:
             if not template.fill_mode:
@@ -237,6 +246,8 @@ class _Writer:
             self._number_character(key)
             if self.is_cut:
                 return
+
+        # A trailing sign or bracket follows the last position. With FM, that is the last one that is shown.
         end = self.place_count + (1 if self.blank_places else 0) + template.has_point
         if self.last_relevant is not None and self.last_relevant == self.at:
             end = self.place
@@ -267,6 +278,7 @@ class _Writer:
             self.at += 1
 
     def write(self) -> str:
+        """Return the text for the number, writing each pattern of the template in turn."""
         template = self.template
         for key, literal in template.nodes:
             if self.is_cut:
@@ -275,18 +287,18 @@ class _Writer:
                 self.out.append(literal)
             elif key in "90.D":
                 self.digit(key)
-            elif key in ",G":
+            elif key in ",G":  # A group separator shows only after a digit. Before, it is padding.
                 if self.in_number:
                     self.out.append(",")
                 elif not template.fill_mode:
                     self.out.append(" ")
-            elif key == "L":
+            elif key == "L":  # The currency symbol of the C locale is a space.
                 self.out.append(" ")
-            elif key in ("th", "TH"):
+            elif key in ("th", "TH"):  # Only a whole number that is not negative gets an ordinal suffix.
                 if not (template.roman or self.digits[:1] == "#" or self.negative or template.has_point):
                     suffix = ordinal_suffix(self.digits)
                     self.out.append(suffix.upper() if key == "TH" else suffix)
-            elif key == "MI":
+            elif key == "MI":  # MI and PL each show one sign. The other is a space, which FM omits.
                 if self.negative or not template.fill_mode:
                     self.out.append("-" if self.negative else " ")
             elif key == "PL":
@@ -415,7 +427,10 @@ def _format_float(value: float, text: str, digits_max: int) -> str:
         return _write_scientific(f"{value:.{template.after}e}")
     if template.shift:
         value *= 10.0**template.shift if template.shift <= _EXPONENT_MAX else inf
-    word = "NaN" if isnan(value) else "Infinity" if isinf(value) else ""
+    if isnan(value):
+        word = "NaN"
+    else:
+        word = "Infinity" if isinf(value) else ""
     whole_digits = len(word or f"{abs(value):.0f}")
     decimals = min(template.after, max(0, digits_max - whole_digits))
     if decimals != template.after:  # Drop digit positions beyond the precision of the type.
@@ -449,11 +464,14 @@ class _Reader:
         return self.text[self.at : self.at + 1]
 
     def place(self, key: str) -> None:
+        """Read the input for one digit position or the decimal point, with any sign next to it."""
         template = self.template
         if self.peek() == " ":
             self.at += 1
         if self.at >= len(self.text):
             return
+
+        # A sign may precede the first digit, unless the template has S at the end.
         nothing_read = not self.whole and not self.decimals
         if not self.sign and key in "09" and nothing_read and template.sign_anchor != "after":
             if self.peek() == "-" or (template.brackets and self.peek() == "<"):
@@ -464,6 +482,8 @@ class _Reader:
                 self.at += 1
         if self.at >= len(self.text):
             return
+
+        # The digit or point itself. Decimals beyond those of the template are dropped.
         is_read = False
         character = self.peek()
         if character.isdigit() and character.isascii():
@@ -477,6 +497,8 @@ class _Reader:
         elif template.has_point and not self.in_decimals and character == ".":
             self.in_decimals = True
             is_read = True
+
+        # A trailing sign: S expects it directly after a digit. Without S, it may stand where a digit was expected.
         if self.sign or not (self.whole or self.decimals):
             return
         if template.sign_anchor and is_read:

@@ -459,7 +459,9 @@ def outer_bucket(operand: Decimal | float, low: Decimal | float, high: Decimal |
     if low == high:
         raise SqlError("2201G", "lower bound cannot equal upper bound")
     is_before, is_after = (operand < low, operand >= high) if low < high else (operand > low, operand <= high)
-    return 0 if is_before else int4_checked(count + 1) if is_after else None
+    if is_before:
+        return 0
+    return int4_checked(count + 1) if is_after else None
 
 
 @scalar("width_bucket(numeric,numeric,numeric,int4)")

@@ -236,9 +236,12 @@ def _closest_to_point(segment: Segment, point: Point) -> Point | None:
 
 
 def _closest_to_line(line: Line, segment: Segment) -> Point | None:
-    is_parallel = plane.slope(*segment) == (
-        0.0 if is_zero(line[0]) else math.inf if is_zero(line[1]) else divide(line[0], -line[1])
-    )
+    segment_slope = plane.slope(*segment)
+    if is_zero(line[0]):
+        line_slope = 0.0
+    else:
+        line_slope = math.inf if is_zero(line[1]) else divide(line[0], -line[1])
+    is_parallel = segment_slope == line_slope
     return None if is_parallel else _point_of(plane.segment_to_line(segment, line))
 
 

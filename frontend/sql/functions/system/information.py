@@ -306,10 +306,13 @@ def _numeric_size(value: Decimal) -> int:
 def datum_size(value: Any, oid: int, context: Context) -> int:
     """Return the uncompressed size in bytes that a value has in PostgreSQL's memory."""
     entry = type_by_oid(oid)
-    if entry.length > 0:
+    if entry.length > 0:  # The type has a fixed size.
         return entry.length
     if oid == oids.NUMERIC:
         return _numeric_size(value)
+
+    # An array has a length and a lower bound per dimension, and a bitmap if it has NULLs, padded to 8 bytes. Elements
+    # of variable length are padded to 4.
     if isinstance(value, list):
         items = list(flatten(value))
         has_nulls = None in items
@@ -320,6 +323,8 @@ def datum_size(value: Any, oid: int, context: Context) -> int:
                 item_size = datum_size(item, entry.element, context)
                 size += item_size + (-item_size % 4 if type_by_oid(entry.element).length < 0 else 0)
         return size
+
+    # Anything else counts as its bytes or its text. Length -2 means a C string, with a terminator instead of a header.
     if isinstance(value, bytes):
         return _VARLENA_HEADER + len(value)
     text = entry.output(value, context).encode()

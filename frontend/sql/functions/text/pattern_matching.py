@@ -230,6 +230,9 @@ def _similar_expression(pattern: str, escape: str = "\\") -> str:
     """Translate a SIMILAR TO pattern into an advanced regular expression (ARE)."""
     if len(escape) > 1:
         raise _invalid_escape()
+
+    # The pattern must match the whole string. Only the part between two escaped double quotes may be a capturing group,
+    # because substring() returns the first group. So the pattern's own parentheses do not capture.
     result = ["^(?:"]
     after_escape = in_class = False
     separators = 0
@@ -248,13 +251,13 @@ def _similar_expression(pattern: str, escape: str = "\\") -> str:
                 result.append("\\" + character)
         elif character == escape:
             after_escape = True
-        elif in_class:
+        elif in_class:  # In brackets, only a backslash needs escaping.
             result.append("\\\\" if character == "\\" else character)
             in_class = character != "]"
         elif character == "[":
             result.append(character)
             in_class = True
-        elif character in "\\.^$":
+        elif character in "\\.^$":  # These are special in a regular expression, but not in SIMILAR TO.
             result.append("\\" + character)
         else:
             result.append({"%": ".*", "_": ".", "(": "(?:"}.get(character, character))
@@ -264,7 +267,9 @@ def _similar_expression(pattern: str, escape: str = "\\") -> str:
 
 @scalar("similar_escape(text,text)")
 def similar_escape(pattern: str | None, escape: str | None) -> str | None:
-    return None if pattern is None else _similar_expression(pattern, "\\" if escape is None else escape)
+    if pattern is None:
+        return None
+    return _similar_expression(pattern, "\\" if escape is None else escape)
 
 
 @scalar("substring(text,text,text)")

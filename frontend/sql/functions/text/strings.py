@@ -358,6 +358,7 @@ def parse_ident(text: str, strict: bool) -> list[str]:
 
     place = skip_space(place)
     while True:
+        # Each round reads one identifier. A quoted one keeps its case, and `""` in it is a quote.
         if place < size and text[place] == '"':
             if (quoted := _QUOTED_IDENTIFIER.match(text, place)) is None:
                 raise invalid("String has unclosed double quotes.")
@@ -372,6 +373,8 @@ def parse_ident(text: str, strict: bool) -> list[str]:
             raise invalid('No valid identifier before ".".')
         else:
             raise invalid('No valid identifier after ".".' if parts else None)
+
+        # A dot continues the name. Other text, such as an argument list, is an error only in strict mode.
         place = skip_space(place)
         if place < size and text[place] == ".":
             place = skip_space(place + 1)
@@ -420,6 +423,7 @@ def format_text(context: Context, template: str | None, *arguments: Any, argumen
         return number
 
     while True:
+        # Copy the text up to the next specifier.
         percent = template.find("%", place)
         if percent < 0:
             result.append(template[place:])
@@ -430,6 +434,8 @@ def format_text(context: Context, template: str | None, *arguments: Any, argumen
             result.append("%")
             place += 1
             continue
+
+        # A specifier is `%[position$][-][width]type`. The width may be `*` or `*n$`, which takes it from an argument.
         found = _SPECIFIER.match(template, place)
         assert found is not None
         position, minus, width_digits, star, star_position, conversion = found.groups()
@@ -444,9 +450,10 @@ def format_text(context: Context, template: str | None, *arguments: Any, argumen
             value, oid = take(next_argument)
             next_argument += 1
             width = _integer_argument(value, oid, context)
-            if width < 0:
+            if width < 0:  # A negative width means the same as the flag `-`.
                 align_left = True
                 width = -width
+
         if conversion is None:
             raise SqlError("22023", "unterminated format() type specifier", hint='For a single "%" use "%%".')
         if conversion not in "sIL":
@@ -455,10 +462,13 @@ def format_text(context: Context, template: str | None, *arguments: Any, argumen
                 f'unrecognized format() type specifier "{conversion}"',
                 hint='For a single "%" use "%%".',
             )
+
+        # Without a position, the argument is the one after the last that was used, for a value or for a width.
         if number == 0:
             number = next_argument
         value, oid = take(number)
         next_argument = number + 1
+
         if value is None:
             if conversion == "I":
                 raise SqlError("22004", "null values cannot be formatted as an SQL identifier")
@@ -506,14 +516,14 @@ _UNICODE_ESCAPE = re.compile(r"\\(?:(\\)|u?([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|U
 def unistr(text: str) -> str:
     """Decode the Unicode escapes \\XXXX, \\uXXXX, \\+XXXXXX and \\UXXXXXXXX, combining surrogate pairs."""
     result: list[str] = []
-    high: int | None = None
+    high: int | None = None  # The first half of a surrogate pair. The very next thing must be the second half.
     place = 0
 
     def bad_pair() -> SqlError:
         return SqlError("42601", "invalid Unicode surrogate pair")
 
     while place < len(text):
-        if text[place] != "\\":
+        if text[place] != "\\":  # Plain text, up to the next backslash.
             if high is not None:
                 raise bad_pair()
             end = text.find("\\", place)
@@ -521,6 +531,7 @@ def unistr(text: str) -> str:
             result.append(text[place:end])
             place = end
             continue
+
         found = _UNICODE_ESCAPE.match(text, place)
         assert found is not None
         if found.end() == place + 1:
@@ -530,11 +541,13 @@ def unistr(text: str) -> str:
                 hint="Unicode escapes must be \\XXXX, \\+XXXXXX, \\uXXXX, or \\UXXXXXXXX.",
             )
         place = found.end()
-        if found[1]:
+        if found[1]:  # A doubled backslash.
             if high is not None:
                 raise bad_pair()
             result.append("\\")
             continue
+
+        # A code point is a character by itself, or half of a pair: D800 to DBFF the first, DC00 to DFFF the second.
         code = int(found[2] or found[3] or found[4], 16)
         if code == 0 or code > 0x10FFFF:
             raise SqlError("22023", f"invalid Unicode code point: {code:04X}")

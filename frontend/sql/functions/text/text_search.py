@@ -133,6 +133,7 @@ def _update_trigger(context: Context, data: TriggerData, old: Row | None, new: R
 
     target, name, *sources = data.arguments
     result, target_place = list(new), place(target, "tsvector ", oids.TSVECTOR, "tsvector")
+    # The configuration is in a column of the row, or is named. A name must not depend on the writer's search path.
     if by_column:
         configuration = new[place(name, "configuration ", oids.REGCONFIG, "regconfig")]
         if configuration is None:
@@ -141,6 +142,8 @@ def _update_trigger(context: Context, data: TriggerData, old: Row | None, new: R
         raise SqlError("22023", f'text search configuration name "{name}" must be schema-qualified')
     else:
         configuration = objects.require(context, TextSearchConfiguration, split_name(name)).oid
+
+    # An UPDATE that assigns to none of the text columns leaves the vector as it is.
     places = [place(source, "", oids.TEXT, "a character") for source in sources]
     if old is not None and not any(each + 1 in data.updated for each in places):
         return result
@@ -409,7 +412,9 @@ def parse(context: Context, parser: int | str, text: str) -> list[tuple[int, str
 def lexize(context: Context, oid: int, token: str) -> list[str] | None:
     dictionary = objects.require_oid(context.catalog, TextSearchDictionary, oid)
     found = lexizer(dictionary.template, dictionary.options, analysis.ctype_of(context.catalog))(token)
-    return None if found is None else [found] if found else []
+    if found is None:  # The dictionary does not know the token.
+        return None
+    return [found] if found else []  # A stop word has no lexeme.
 
 
 @_configured("ts_debug", "text", register=set_returning)

@@ -211,4 +211,6 @@ class JoinItem(FromItem):
 
 def collation_of(node: Node) -> list[str]:
     """Return the qualified name in a node's COLLATE clause, or [] if it has none. The list is not a copy."""
-    return node.names if isinstance(node, Collate) else node.collation if isinstance(node, RecordColumn) else []
+    if isinstance(node, Collate):
+        return node.names
+    return node.collation if isinstance(node, RecordColumn) else []

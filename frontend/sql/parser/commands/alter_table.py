@@ -35,19 +35,24 @@ def parse_alter_relation(parser: Parser) -> ast.Statement:
         parser.expect("all", "in")
         raise unsupported("ALTER … ALL IN TABLESPACE", position=position)
     if_exists = parser.if_exists()
+    # Only tables accept ONLY.
     table = parser.table_item_bare() if kind in ("table", "foreign table") else ast.TableItem(parser.relation())
     relation = table.relation
+
     if asynchronous:
         action = _parse_action(parser, kind) if parser.type == "validate" else None
         if action is None or parser.type == ",":
             raise unsupported("ALTER TABLE ASYNC with anything but one VALIDATE CONSTRAINT", position=parser.position)
         return ast.AlterTable(kind, relation, [action], if_exists, table.only, asynchronous, position=position)
+
+    # RENAME, SET SCHEMA and the options of a sequence are statements of their own, and cannot be in a list of actions.
     if parser.type == "rename":
         rename = _parse_rename_in(parser, position, kind, relation, if_exists)
         rename.only = table.only
         return rename
     if parser.accept("set", "schema"):
         return ast.SetSchema(kind, parser.name(), relation, if_exists=if_exists, position=position)
+    # NO INHERIT and NO FORCE are actions, unlike NO CYCLE.
     if kind == "sequence" and parser.type in SEQUENCE_OPTIONS and parser.ahead() not in ("inherit", "force"):
         options = parse_sequence_options(parser)
         if not options:
@@ -55,6 +60,7 @@ def parse_alter_relation(parser: Parser) -> ast.Statement:
         return ast.AlterSequence(relation, options, if_exists, position=position)
     if parser.type in ("no", "depends") and (parser.type == "depends" or parser.ahead() == "depends"):
         raise unsupported("DEPENDS ON EXTENSION", position=position)
+
     actions = parser.list_of(_parse_action, parser, kind)
     return ast.AlterTable(kind, relation, actions, if_exists, table.only, position=position)
 
@@ -99,6 +105,8 @@ def _parse_action(parser: Parser, kind: ast.RelationKind) -> ast.AlterTableActio
     position = parser.position
     word = parser.type
     make = ast.AlterTableAction
+
+    # These keywords each begin a family of actions.
     if word == "add":
         return _parse_add_action(parser, position)
     if word == "drop":
@@ -107,6 +115,8 @@ def _parse_action(parser: Parser, kind: ast.RelationKind) -> ast.AlterTableActio
         return _parse_alter_action(parser, position)
     if word == "set":
         return _parse_set_action(parser, position)
+
+    # The others are identified by their first words. Whether one suits the kind of relation is checked when it runs.
     if parser.accept("reset"):
         options = parse_relation_options(parser)
         if any(option.value is not None for option in options):
@@ -141,7 +151,7 @@ def _parse_action(parser: Parser, kind: ast.RelationKind) -> ast.AlterTableActio
         return make("not of", position=position)
     if parser.accept_phrase("attach", "partition"):
         result = make("attach partition", relation=parser.relation(), position=position)
-        if kind != "index":
+        if kind != "index":  # An index has no bound of its own.
             result.bound = parse_partition_bound(parser)
         return result
     if parser.accept_phrase("detach", "partition"):
@@ -191,11 +201,13 @@ def _parse_alter_action(parser: Parser, position: int) -> ast.AlterTableAction:
         if constraint.not_valid:
             raise SqlError("0A000", "FOREIGN KEY constraints cannot be marked NOT VALID", position=start)
         return make("alter constraint", constraint.name, constraint=constraint, position=position)
+
     parser.accept("column")
-    if parser.type == "INTEGER":
+    if parser.type == "INTEGER":  # An expression column of an index has no name, only a number.
         number = parser.integer()
         parser.expect("set", "statistics")
         return make("set statistics", None, value=str(parser.signed_integer()), number=number, position=position)
+
     name = parser.name()
     if parser.type == "set":
         return _parse_alter_column_set(parser, name, position)
@@ -218,7 +230,7 @@ def _parse_alter_action(parser: Parser, position: int) -> ast.AlterTableAction:
         return _parse_alter_column_type(parser, name, position)
     if parser.accept("reset"):
         return make("reset column options", name, options=parse_relation_options(parser), position=position)
-    if parser.type == "restart":
+    if parser.type == "restart":  # The only option of an identity column that needs no SET.
         options = _parse_identity_options(parser)
         options[0].position = position
         return make("set identity", name, sequence=options, position=position)
@@ -236,20 +248,24 @@ def _parse_alter_column_type(parser: Parser, name: str, position: int) -> ast.Al
 
 
 def _parse_alter_column_set(parser: Parser, name: str, position: int) -> ast.AlterTableAction:
+    """Parse `SET …` after `ALTER [COLUMN] name`."""
     make = ast.AlterTableAction
     following = parser.ahead()
+    # In the options of an identity column, SET is repeated for each, so it is left for their parser.
     if following == "generated" or following in SEQUENCE_OPTIONS:
         return make("set identity", name, sequence=_parse_identity_options(parser), position=position)
+
     parser.expect("set")
     if parser.accept("default"):
         return make("set default", name, expression=parser.expression(), position=position)
     if parser.accept_phrase("not", "null"):
         return make("set not null", name, position=position)
-    if parser.accept("data"):
+    if parser.accept("data"):  # SET DATA TYPE
         return _parse_alter_column_type(parser, name, position)
     if parser.accept("statistics"):
         return make("set statistics", name, number=parser.signed_integer(), position=position)
     if parser.accept("storage"):
+        # DEFAULT is reserved, so `name` would reject it.
         value = "default" if parser.accept("default") else parser.name()
         return make("set storage", name, value=value, position=position)
     if parser.accept("compression"):

@@ -13,6 +13,8 @@ def parse_copy(parser: Parser) -> ast.Copy:
     """Parse COPY."""
     position = parser.begin("copy")
     result = ast.Copy(None, position=position)
+
+    # The source is `(query) TO`, or `[BINARY] table [(columns)] FROM | TO`.
     binary = parser.type == "binary"
     binary_position = parser.position
     if parser.accept("("):
@@ -26,6 +28,8 @@ def parse_copy(parser: Parser) -> ast.Copy:
         if parser.type == "(":
             result.columns = parser.names_in_parentheses()
         result.from_ = parser.one_of("from", "to") == "from"
+
+    # STDIN and STDOUT both mean the client, in either direction.
     result.program = parser.accept("program")
     if parser.type == "STRING":
         result.filename = parser.string()
@@ -33,6 +37,9 @@ def parse_copy(parser: Parser) -> ast.Copy:
         raise parser.error()
     else:
         parser.one_of("stdin", "stdout")
+
+    # The options are a list in parentheses, or in the syntax before PostgreSQL 9.0. BINARY and DELIMITERS are older
+    # yet.
     if parser.type in ("using", "delimiters"):
         start = parser.position
         parser.accept("using")
@@ -44,6 +51,7 @@ def parse_copy(parser: Parser) -> ast.Copy:
     else:
         while (option := _parse_old_copy_option(parser)) is not None:
             result.options.append(option)
+
     if parser.type == "where":
         where = parser.position
         parser.advance()

@@ -164,6 +164,8 @@ def _operator_signature(parser: Parser) -> ast.FunctionSignature:
 def parse_drop(parser: Parser) -> ast.Statement:
     """Parse DROP of any object except a database or role."""
     position = parser.begin("drop")
+
+    # Find the kind of object. OPERATOR CLASS and OPERATOR FAMILY are not operators.
     named = SIMPLE_DROPS | QUALIFIED_DROPS
     kind = parser.accept_any(*FUNCTION_KINDS, *ON_RELATION, "cast", "type", "domain") or parser.words(
         named, strict=False
@@ -173,12 +175,15 @@ def parse_drop(parser: Parser) -> ast.Statement:
     if kind is None:
         refused = _parse_unsupported_statement(parser, "DROP", position)
         if refused is None:
-            parser.words(named)
+            parser.words(named)  # Moves the syntax error to the first word that fits no kind.
             raise parser.error()
         return refused
+
     result = ast.Drop(kind, position=position)
     result.concurrently = kind == "index" and parser.accept("concurrently")
     result.if_exists = parser.if_exists()
+
+    # The kind decides how objects are named: by signature, as a type, by `name ON table`, or with or without a schema.
     if kind in FUNCTION_KINDS:
         result.functions = parser.list_of(parse_function_signature, parser, aggregate=kind == "aggregate")
     elif kind == "cast":
@@ -212,6 +217,8 @@ def parse_object(parser: Parser, position: int) -> ast.Comment:
     """Parse the kind and name of an object, as they follow COMMENT ON or ALTER EXTENSION … ADD."""
     kind = parser.type
     result = ast.Comment(kind, [], None, position=position)
+
+    # Each kind has its own form of name. For a kind of one word, `kind` is already right.
     if parser.accept_any(*FUNCTION_KINDS):
         result.function = parse_function_signature(parser, aggregate=kind == "aggregate")
         result.names = result.function.names
@@ -228,6 +235,7 @@ def parse_object(parser: Parser, position: int) -> ast.Comment:
     elif parser.accept_any("constraint", *ON_RELATION):
         name = parser.name()
         parser.expect("on")
+        # A table can also be called "domain".
         if kind == "constraint" and parser.type == "domain" and parser.ahead() in COLUMN_NAMES:
             parser.advance()
             result.kind = "domain constraint"
@@ -236,6 +244,7 @@ def parse_object(parser: Parser, position: int) -> ast.Comment:
         result.names = [parser.name()]
     elif kind in ("operator", "transform"):
         raise unsupported(f"COMMENT ON {kind.upper()}", position=position)
+    # The kinds that may have several words come from the tables of DROP.
     elif (simple := parser.words(SIMPLE_DROPS, strict=False)) is not None:
         result.kind = simple
         result.names = [parser.name()]
@@ -243,7 +252,7 @@ def parse_object(parser: Parser, position: int) -> ast.Comment:
         result.kind = qualified
         result.names = parser.qualified_name()
     else:
-        parser.words(SIMPLE_DROPS)
+        parser.words(SIMPLE_DROPS)  # Moves the syntax error to the first word that fits no kind.
         raise parser.error()
     return result
 

@@ -80,8 +80,10 @@ def _parse_role_option(parser: Parser, *, creating: bool) -> ast.Option | None:
         return ast.Option("connection limit", str(parser.signed_integer()), position=position)
     if parser.accept_phrase("valid", "until"):
         return ast.Option("valid until", parser.string(), position=position)
-    if parser.accept("user"):
+    if parser.accept("user"):  # USER is an old spelling of ROLE.
         return ast.Option("role", _parse_role_names(parser), position=position)
+
+    # As in PostgreSQL, flags such as LOGIN and NOLOGIN are identifiers. INHERIT is a keyword, but NOINHERIT is not.
     if word == "IDENT":
         name = parser.values[parser.index]
         flag = name.removeprefix("no")
@@ -89,6 +91,8 @@ def _parse_role_option(parser: Parser, *, creating: bool) -> ast.Option | None:
             parser.advance()
             return ast.Option(flag, "true" if flag == name else "false", position=position)
         raise SqlError("42601", f'unrecognized role option "{name}"', position=position)
+
+    # Only CREATE ROLE accepts these.
     if creating:
         if parser.accept("sysid"):
             return ast.Option("sysid", str(parser.integer()), position=position)
@@ -264,6 +268,9 @@ def _parse_grant_on(parser: Parser, grant: bool, privileges: list[ast.Privilege]
         result.all_in_schema = True
         result.objects = [[name] for name in parser.names()]
         return result
+
+    # The kind is optional, and most of its words can also be table names. Such a word is the kind only if a name
+    # follows.
     kind = (
         parser.words(GRANT_KINDS, strict=parser.type == "foreign")
         if parser.type in ("table", "foreign") or parser.ahead() in LABELS - RESERVED_AFTER_OBJECTS

@@ -46,6 +46,8 @@ def parse_create_routine(parser: Parser, position: int, replace: bool) -> ast.St
     parser.expect("(")
     parameters = [] if parser.type == ")" else _parse_parameters(parser)
     parser.expect(")")
+
+    # RETURNS NULL ON NULL INPUT is a clause, not a result type. The columns of RETURNS TABLE become output parameters.
     returns = None
     if kind == "function" and parser.type == "returns" and parser.ahead() != "null":
         parser.advance()
@@ -58,6 +60,9 @@ def parse_create_routine(parser: Parser, position: int, replace: bool) -> ast.St
             parser.expect(")")
         else:
             returns = parse_function_type(parser)
+
+    # The body's position lets errors in it point into this statement. A standard body is checked here, and kept as
+    # text.
     clauses = _parse_clauses(parser, creates=True)
     result = ast.CreateRoutine(kind, names, replace, parameters, returns, clauses, position=position)
     for option in clauses.options:
@@ -101,6 +106,7 @@ def parse_standard_body(parser: Parser) -> list[ast.Statement]:
 
 
 def _parse_clauses(parser: Parser, *, creates: bool) -> ast.RoutineOptions:
+    """Parse the clauses of CREATE (`creates`) or ALTER of a routine, which may come in any order."""
     result = ast.RoutineOptions(position=parser.position)
     while True:
         position, word = parser.position, parser.type
@@ -108,6 +114,7 @@ def _parse_clauses(parser: Parser, *, creates: bool) -> ast.RoutineOptions:
         if word in ("set", "reset"):
             result.settings.append(_parse_setting(parser))
             continue
+        # A phrase without a value, such as SECURITY DEFINER, maps to an option and its value.
         if (flag := parser.words(_FLAGS)) is not None:
             word, value = flag.split()
         elif parser.accept("cost") or parser.accept("rows"):
@@ -116,11 +123,11 @@ def _parse_clauses(parser: Parser, *, creates: bool) -> ast.RoutineOptions:
             value = parser.name()
         elif parser.accept("support"):
             value = parser.qualified_name()
-        elif creates and parser.accept("language"):
+        elif creates and parser.accept("language"):  # Only CREATE accepts the rest.
             value = parse_word_or_string(parser).value
         elif creates and parser.accept("as"):
             value = parser.string()
-            if parser.accept(","):
+            if parser.accept(","):  # A C function has a file and a symbol.
                 value = [value, parser.string()]
         elif creates and word == "transform":
             raise unsupported("TRANSFORM", position=position)

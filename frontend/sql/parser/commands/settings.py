@@ -46,8 +46,11 @@ def _parse_setting(parser: Parser, local: bool, position: int) -> ast.Set:
     """Parse the part of a SET statement after `SET [LOCAL | SESSION]` (`set_rest_more` in gram.y)."""
     make = ast.Set
     kind, following = parser.type, parser.ahead()
+    # The keywords below are not reserved, so `SET role = …` and `SET schema.x TO …` are ordinary assignments.
     if following in ("to", "=", ".", "from"):
         return _parse_generic_setting(parser, local, position)
+
+    # The special forms of the SQL standard each stand for a setting. A value of None means DEFAULT.
     if parser.accept_phrase("time", "zone"):
         return make("timezone", _parse_zone(parser), local, position=position)
     if parser.accept("catalog"):

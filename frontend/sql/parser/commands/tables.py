@@ -40,6 +40,8 @@ def parse_create_table(parser: Parser, position: int, persistence: ast.Persisten
     parser.expect("table")
     if_not_exists = parser.if_not_exists()
     result = ast.CreateTable(parser.relation(), persistence=persistence, if_not_exists=if_not_exists, position=position)
+
+    # The columns come from a type, from a parent, from a list, or from a query.
     if parser.accept("of"):
         start = parser.position
         result.of_type = ast.TypeName(parser.qualified_name(), position=start)
@@ -51,7 +53,7 @@ def parse_create_table(parser: Parser, position: int, persistence: ast.Persisten
             result.elements = parser.enclosed_list(_parse_typed_element, parser)
         result.partition_bound = parse_partition_bound(parser)
     elif parser.type == "(":
-        if _is_name_list(parser):
+        if _is_name_list(parser):  # A list of bare names can only belong to CREATE TABLE AS.
             result.columns = parser.names_in_parentheses()
         else:
             result.elements = [] if parser.accept("(", ")") else parser.enclosed_list(_parse_table_element, parser)
@@ -62,12 +64,13 @@ def parse_create_table(parser: Parser, position: int, persistence: ast.Persisten
     else:
         _parse_table_storage(parser, result)
         return _parse_create_table_as(parser, result)
+
     if parser.type == "partition" and not result.columns:
         result.partition_by = _parse_partition_by(parser)
     _parse_table_storage(parser, result)
     if parser.type == "as" and not result.elements and result.of_type is None and result.partition_of is None:
         return _parse_create_table_as(parser, result)
-    if result.columns:
+    if result.columns:  # Names without types, and no query to supply them.
         raise parser.error()
     return result
 
@@ -453,8 +456,9 @@ def parse_sequence_options(parser: Parser) -> list[ast.SequenceOption]:
 
 
 def parse_sequence_option(parser: Parser) -> ast.SequenceOption | None:
+    """Parse one option of a sequence or identity column. Return None if no option follows."""
     position = parser.position
-    option = ast.SequenceOption(parser.type, position=position)
+    option = ast.SequenceOption(parser.type, position=position)  # Most options are named by their first keyword.
     if parser.accept("as"):
         option.value = parser.simple_type()
     elif parser.accept_any("cache", "maxvalue", "minvalue"):
@@ -463,20 +467,20 @@ def parse_sequence_option(parser: Parser) -> ast.SequenceOption | None:
         option.value = True
     elif parser.accept("no"):
         option.name = parser.one_of("cycle", "minvalue", "maxvalue")
-        option.value = False if option.name == "cycle" else None
+        option.value = False if option.name == "cycle" else None  # None selects the default limit.
     elif parser.accept("increment"):
         parser.accept("by")
         option.value = parser.whole_number()
     elif parser.accept_phrase("owned", "by"):
         option.name = "owned by"
         option.value = parser.qualified_name()
-    elif parser.accept("sequence", "name"):
+    elif parser.accept("sequence", "name"):  # Only for identity columns, as pg_dump writes them.
         option.name = "sequence name"
         option.value = parser.relation()
     elif parser.accept("start"):
         parser.accept("with")
         option.value = parser.whole_number()
-    elif parser.accept("restart"):
+    elif parser.accept("restart"):  # The value is optional.
         if parser.accept("with") or parser.type in ("INTEGER", "DECIMAL", "+", "-"):
             option.value = parser.whole_number()
     elif not parser.accept_any("logged", "unlogged"):

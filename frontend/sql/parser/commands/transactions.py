@@ -36,12 +36,15 @@ def parse_transaction(parser: Parser) -> ast.Transaction:
     if word == "savepoint":
         return make("savepoint", name=parser.name(), position=position)
     if word == "release":
+        # The word SAVEPOINT is optional, and can also be the savepoint's name.
         if parser.type == "savepoint" and parser.ahead() in COLUMN_NAMES:
             parser.advance()
         return make("release", name=parser.name(), position=position)
     if word == "prepare":
         parser.expect("transaction")
         return make("prepare transaction", name=parser.string(), position=position)
+
+    # What remains ends a transaction. END means COMMIT and ABORT means ROLLBACK, but those two have no PREPARED or TO.
     ends = word in ("commit", "end")
     if word in ("commit", "rollback") and parser.accept("prepared"):
         return make("commit prepared" if ends else "rollback prepared", name=parser.string(), position=position)
