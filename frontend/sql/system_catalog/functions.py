@@ -94,10 +94,9 @@ def pg_get_constraintdef(context: Context, oid: int, pretty: bool = False) -> st
 
 
 def _constraints_by_oid(item: CatalogObject) -> dict[int, Constraint]:
-    if isinstance(item, Table):
-        own = item.all_constraints
-    else:
-        own = item.constraints if isinstance(item, Domain) else ()
+    if not isinstance(item, Table | Domain):
+        return {}
+    own = item.all_constraints if isinstance(item, Table) else item.constraints
     return {constraint.oid: constraint for constraint in own}
 
 

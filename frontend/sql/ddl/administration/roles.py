@@ -361,8 +361,8 @@ def drop_role(environment: DdlEnvironment, node: ast.DropRole) -> str:
         detail = "Only roles with the CREATEROLE attribute and the ADMIN option on the target roles may drop roles."
         raise _denied("drop role", detail)
 
-    # As in PostgreSQL, the first pass removes the memberships of all the roles. A membership that one of them has
-    # granted to another then does not count as a dependency in the second pass.
+    # As in PostgreSQL, the first pass removes the members of all the roles. A membership in one of them that another
+    # has granted then does not count as a dependency in the second pass.
     chosen: list[Role] = []
     for spec in node.roles:
         if spec.kind != "name":
