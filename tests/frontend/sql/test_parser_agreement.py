@@ -82,6 +82,13 @@ def test_corpus_is_parsed_as_in_postgresql(postgres: psycopg.Connection) -> None
     assert wrong == []
 
 
+def test_copy_accepts_the_word_with_only_once(postgres: psycopg.Connection) -> None:
+    text = "copy t to stdout with with (format csv)"
+    theirs = of_postgres(postgres, text)
+    assert is_syntax_error(theirs)
+    assert of_boreal(text) == theirs
+
+
 @pytest.mark.long
 def test_mutated_statements_fail_where_postgresql_fails(postgres: psycopg.Connection) -> None:
     wrong = []

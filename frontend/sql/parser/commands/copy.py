@@ -46,7 +46,7 @@ def parse_copy(parser: Parser) -> ast.Copy:
         parser.expect("delimiters")
         result.options.append(Option("delimiter", parser.string(), position=start))
     parser.accept("with")
-    if parser.accept("with") or parser.type == "(":
+    if parser.type == "(":
         result.options += parser.enclosed_list(_parse_copy_option, parser)
     else:
         while (option := _parse_old_copy_option(parser)) is not None:
