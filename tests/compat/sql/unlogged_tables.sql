@@ -24,3 +24,8 @@ ALTER TABLE u SET LOGGED;
 CREATE TABLE q (a serial);
 ALTER TABLE q SET UNLOGGED;
 SELECT relname, relpersistence FROM pg_class WHERE relnamespace = 'unlogged_tables'::regnamespace ORDER BY relname COLLATE "C";
+-- The error names the foreign key that references the table, not the first one of the referencing table.
+CREATE TABLE first_parent (a int PRIMARY KEY);
+CREATE TABLE second_parent (a int PRIMARY KEY);
+CREATE TABLE child (a int REFERENCES first_parent, b int REFERENCES second_parent);
+ALTER TABLE second_parent SET UNLOGGED;

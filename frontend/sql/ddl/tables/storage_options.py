@@ -120,6 +120,8 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
     # SET LOGGED those that it references.
     for owner in [catalog.table(one) for one in table.referenced_by] if unlogged else [table]:
         for constraint in owner.constraints:
+            if unlogged and constraint.foreign_table != oid:
+                continue
             other = owner if unlogged else catalog.objects.get(constraint.foreign_table)
             if constraint.kind == "f" and isinstance(other, Table) and other.oid != oid and other.unlogged != unlogged:
                 kinds = ("unlogged", "logged") if unlogged else ("logged", "unlogged")
