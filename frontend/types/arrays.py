@@ -98,15 +98,21 @@ class _Parser:
         return text[self.position]
 
     def parse_list(self, depth: int) -> list[Any]:
+        """Parse the list whose opening brace is at the current position. `depth` is 0 for the outermost list."""
         if depth >= DIMENSIONS_MAX:
             check_dimension_count(depth + 1)
         self.position += 1
+
+        # Only the outermost list may be empty: an array without elements has no dimensions.
         items: list[Any] = []
         if self.skip_space() == "}":
             if depth:
                 raise _malformed(self.text, 'Unexpected "}" character.')
             self.position += 1
             return items
+
+        # Each item is a sublist or an element. The first element fixes the number of dimensions, so no later sublist
+        # may open at its depth.
         while True:
             character = self.skip_space()
             if character == "{":
@@ -117,12 +123,15 @@ class _Parser:
                 raise _malformed(self.text, f'Unexpected "{character}" character.')
             else:
                 items.append(self.parse_element(depth))
+
             character = self.skip_space()
             self.position += 1
             if character == "}":
                 break
             if character != self.delimiter:
                 raise _malformed(self.text, "Unexpected array element.")
+
+        # An array is rectangular: the first list at each depth sets the length of all the others.
         if self.lengths.setdefault(depth, len(items)) != len(items):
             raise _malformed(self.text, "Multidimensional arrays must have sub-arrays with matching dimensions.")
         return items
@@ -257,10 +266,12 @@ def format_bounds(bounds: Sequence[int], shape: Sequence[int]) -> str:
 
 def map_elements(function: Callable[[Any], Any], value: list[Any]) -> list[Any]:
     """Return an array with the same bounds, with `function` applied to every element that is not NULL."""
-    items = [
-        None if item is None else map_elements(function, item) if isinstance(item, list) else function(item)
-        for item in value
-    ]
+    items: list[Any] = []
+    for item in value:
+        if isinstance(item, list):
+            items.append(map_elements(function, item))
+        else:
+            items.append(None if item is None else function(item))
     return ShiftedArray(items, value.lower_bounds) if type(value) is ShiftedArray else items
 
 
@@ -276,18 +287,16 @@ def quote_element(text: str, delimiter: str = ",") -> str:
 
 def format_array(value: list[Any], delimiter: str, element: Callable[[Any], str]) -> str:
     """Format an array literal. `element` converts one element to unquoted text."""
-    return (
-        (format_bounds(value.lower_bounds, dimensions(value)) + "={" if type(value) is ShiftedArray else "{")
-        + delimiter.join(
-            "NULL"
-            if item is None
-            else format_array(item, delimiter, element)
-            if isinstance(item, list)
-            else quote_element(element(item), delimiter)
-            for item in value
-        )
-        + "}"
-    )
+    bounds = format_bounds(value.lower_bounds, dimensions(value)) + "=" if type(value) is ShiftedArray else ""
+    texts = []
+    for item in value:
+        if item is None:
+            texts.append("NULL")
+        elif isinstance(item, list):
+            texts.append(format_array(item, delimiter, element))
+        else:
+            texts.append(quote_element(element(item), delimiter))
+    return f"{bounds}{{{delimiter.join(texts)}}}"
 
 
 def array_behavior(element_oid: int, delimiter: str, element: TypeBehavior) -> TypeBehavior:
@@ -355,10 +364,12 @@ def array_key(element_key: Callable[[Any], Any] | None) -> Callable[[list[Any]],
 
     def key(value: list[Any]) -> Any:
         shape = dimensions(value)
-        items = [
-            (True, None) if item is None else (False, item if element_key is None else element_key(item))
-            for item in (flatten(value) if len(shape) > 1 else value)
-        ]
+        elements = flatten(value) if len(shape) > 1 else value
+        # The flag sorts NULL after every value, and keeps None from being compared with one.
+        if element_key is None:
+            items = [(item is None, item) for item in elements]
+        else:
+            items = [(True, None) if item is None else (False, element_key(item)) for item in elements]
         return tuple(items), len(shape), *shape, *lower_bounds(value)
 
     return key

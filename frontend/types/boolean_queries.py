@@ -90,8 +90,11 @@ def _word(token: str) -> str:
 
 def _integer(token: str) -> str:
     match = re.fullmatch(r"(?=.{,15}$)(-?)(?:(0[0-7]*)[0-9]*|([0-9]*))", token)  # A leading zero means octal.
-    value = None if match is None else int(match[1] + (match[2] or match[3] or "0"), 8 if match[2] else 10)
-    if value is None or not -(2**31) <= value < 2**31:
+    if match is None:
+        raise SqlError("42601", "syntax error")
+    sign, octal, decimal = match.groups()
+    value = int(sign + (octal or decimal or "0"), 8 if octal else 10)
+    if not -(2**31) <= value < 2**31:
         raise SqlError("42601", "syntax error")
     return str(value)
 

@@ -164,8 +164,14 @@ def cast_elements(function: Callable[..., Any], array: list[Any], *others: Any) 
 
 @cache
 def _find(source: int, target: int) -> CastPath | None:
+    """Find a cast in the order of PostgreSQL's `find_coercion_pathway`, or return None.
+
+    As in pg_cast, a path's context is "i" (implicit), "a" (in assignments) or "e" (explicit only).
+    """
     if source == target:
         return CastPath(source, target, "binary", "i")
+
+    # A row of pg_cast takes precedence over the general rules below.
     cast = procs.cast_between(source, target)
     if cast is not None:
         if cast.method == "b":
@@ -174,16 +180,24 @@ def _find(source: int, target: int) -> CastPath | None:
             return CastPath(source, target, "io", cast.context)
         signature = procs.signature_of(procs.proc_by_oid(cast.function))
         return CastPath(source, target, "function", cast.context, signature)
+
+    # An untyped literal is read by the target's input function.
     if source == oids.UNKNOWN:
         return CastPath(source, target, "io", "i")
     if is_binary_coercible(source, target):
         return CastPath(source, target, "binary", "i")
+
+    # An array is cast element by element. int2vector and oidvector are no such targets, because they cannot hold every
+    # array.
     source_element, target_element = element_type(source), element_type(target)
     if source_element and target_element and target not in VECTOR_ELEMENTS:
         element = _find(source_element, target_element)
         if element is not None:
             return CastPath(source, target, "array", element.context, element=element)
         return None
+
+    # Any type converts to and from a string type through its text form. Reading text can fail, so that direction must
+    # be explicit.
     if category(target) == "S":
         return CastPath(source, target, "io", "a")
     if category(source) == "S":

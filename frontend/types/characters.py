@@ -241,11 +241,15 @@ def _hexadecimal_digit(character: str) -> int:
     return digit
 
 
+_BYTEA_ESCAPES = {byte: chr(byte) if 32 <= byte < 127 else f"\\{byte:03o}" for byte in range(256)} | {92: "\\\\"}
+"""The text of each byte in bytea's escape format."""
+
+
 def format_bytea(value: bytes, style: str) -> str:
     """Format bytea as text. `style` is the value of the `bytea_output` setting, "hex" or "escape"."""
     if style == "hex":
         return "\\x" + value.hex()
-    return "".join("\\\\" if byte == 92 else chr(byte) if 32 <= byte < 127 else f"\\{byte:03o}" for byte in value)
+    return "".join([_BYTEA_ESCAPES[byte] for byte in value])
 
 
 def _bytea_output(value: bytes, context: Context) -> str:

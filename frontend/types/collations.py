@@ -158,7 +158,11 @@ def check_locale_name(name: str) -> bool:
 
 def normalized_name(name: str) -> str:
     """Return one spelling for all names of a locale, such as en_US for en_US.utf8 and C for POSIX."""
-    return "C" if is_c(name) else "C.utf8" if is_c_utf8(name) else re.sub(r"\.(?i:utf-?8)$", "", name)
+    if is_c(name):
+        return "C"
+    if is_c_utf8(name):
+        return "C.utf8"
+    return re.sub(r"\.(?i:utf-?8)$", "", name)
 
 
 def has_language(tag: str) -> bool:

@@ -353,7 +353,9 @@ set_collated_encoder(_bound_encoder)
 
 def row_collator(default: Locale, fields: tuple[Collator | None, ...]) -> Collator | None:
     """Return the collator of a row value from those of its fields, or None if they all order by bytes."""
-    return Collator(C_LOCALE, fields) if any(fields) else None if fields else collator_of(default)
+    if not fields:
+        return collator_of(default)
+    return Collator(C_LOCALE, fields) if any(fields) else None
 
 
 def same_order(one: Collator | None, other: Collator | None) -> bool:

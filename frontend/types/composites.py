@@ -59,6 +59,7 @@ def composite_behavior(
 
     def read(text: str, typmod: int, context: Context) -> Any:
         fields = list(split_record(text, len(attributes)))
+        # A NULL field is checked too, because its type may be a domain that forbids NULL.
         return make(
             [
                 behavior.check_null(context) if field is None else behavior.input(field, attribute.typmod, context)
@@ -67,22 +68,27 @@ def composite_behavior(
         )
 
     def receive(data: bytes, typmod: int, context: Context) -> Any:
+        # The format is that of `record_recv`: a count, then each field's type OID, size (-1 for NULL) and data.
         if len(data) < 4:
             raise malformed_binary("insufficient data left in message")
         (count,) = struct.unpack_from(">i", data)
         if count != len(attributes):
             raise SqlError("42804", f"wrong number of columns: {count}, expected {len(attributes)}")
+
         place, items = 4, []
         for number, (attribute, behavior) in enumerate(zip(attributes, behaviors, strict=True), 1):
             if len(data) < place + 8:
                 raise malformed_binary("insufficient data left in message")
             sent, size = struct.unpack_from(">Ii", data, place)
             place += 8
+
+            # The OID of a user-defined type differs between databases, so only built-in types must match.
             if are_distinct_built_ins(sent, attribute.type):
                 raise SqlError(
                     "42804",
                     f"binary data has type {sent} instead of expected {attribute.type} in record column {number}",
                 )
+
             if size < -1 or len(data) < place + size:
                 raise malformed_binary("insufficient data left in message")
             field = data[place : place + size]
@@ -90,6 +96,7 @@ def composite_behavior(
                 behavior.check_null(context) if size < 0 else behavior.receive(field, attribute.typmod, context)
             )
             place += max(size, 0)
+
         if place != len(data):
             raise malformed_binary()
         return make(items)

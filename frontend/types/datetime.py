@@ -201,24 +201,31 @@ def format_timestamp(value: int, style: tuple[str, str] = ("ISO", "MDY"), zone: 
         return "infinity"
     if value == TIMESTAMP_NEGATIVE_INFINITY:
         return "-infinity"
+
     offset = 0
     local = value
     if zone is not None:
         offset = zone.offset_at(value)
         local += offset * MICROSECONDS_PER_SECOND
     days, time = divmod(local, MICROSECONDS_PER_DAY)
+
+    # ISO is the only style that shows the zone as an offset: 1997-12-17 07:37:16-08.
     name, order = style
     if name == "ISO":
         text, era = _iso_date(days)
         return f"{text} {format_time(time)}{format_offset(offset) if zone is not None else ''}{era}"
+
+    # The other styles show its abbreviation. The calendar has no year 0, so that number stands for 1 BC.
     year, month, day = civil_from_days(days)
     shown, era = (year, "") if year > 0 else (1 - year, " BC")
     suffix = "" if zone is None else f" {zone.abbreviation_at(value)[:10]}"
     first, second = (day, month) if order == "DMY" else (month, day)
-    if name == "SQL":
+    if name == "SQL":  # 12/17/1997 07:37:16 PST
         return f"{first:02d}/{second:02d}/{shown:04d} {format_time(time)}{suffix}{era}"
-    if name == "German":
+    if name == "German":  # 17.12.1997 07:37:16 PST, whatever the order
         return f"{day:02d}.{month:02d}.{shown:04d} {format_time(time)}{suffix}{era}"
+
+    # The style Postgres remains: Wed Dec 17 07:37:16 1997 PST.
     middle = f"{day:02d} {MONTH_NAMES[month - 1]}" if order == "DMY" else f"{MONTH_NAMES[month - 1]} {day:02d}"
     return f"{DAY_NAMES[day_of_week(days)]} {middle} {format_time(time)} {shown:04d}{suffix}{era}"
 

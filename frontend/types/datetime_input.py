@@ -396,11 +396,15 @@ class _Reader:
             raise _RangeError(False)
         value, length = int(field), len(field)
         have = self.seen & _WHOLE_DATE
+
+        # The cases are those of PostgreSQL's `DecodeNumber`. Three digits after a year are a day of the year: 1999.008.
         if length == 3 and have == _YEAR and 1 <= value <= 366:
             self.mark(_DAY_OF_YEAR | _MONTH | _DAY)
             self.day_of_year = value
             return
+
         if have == 0:
+            # The first number follows DateStyle, unless it is too long for a day or a month.
             if length >= 3 or self.order == "YMD":
                 self.set_year(value, length)
             elif self.order == "DMY":
@@ -410,12 +414,14 @@ class _Reader:
         elif have in (_YEAR, _DAY):
             self.set_month(value)
         elif have == _MONTH:
+            # A month's name can stand anywhere, so the number after it may be a year (Jan-1999-08) or a day.
             if self.month_is_text and (length >= 3 or self.order == "YMD"):
                 self.set_year(value, length)
             else:
                 self.set_day(value)
         elif have == _YEAR | _MONTH:
             if self.month_is_text and length >= 3 and self.two_digits:
+                # In 08-Jan-1999 with the order YMD, the number that was taken for the year turns out to be the day.
                 self.mark(_DAY)
                 self.day = self.year
                 self.year = value
@@ -425,7 +431,7 @@ class _Reader:
         elif have == _MONTH | _DAY:
             self.set_year(value, length)
         elif have == _WHOLE_DATE:
-            self.read_run_together(field)
+            self.read_run_together(field)  # Only a time can follow, such as 040506.
         else:
             raise _FormatError
 
@@ -443,8 +449,11 @@ class _Reader:
         self.day = value
 
     def read_word(self, word: str, signed: bool, field: str) -> None:
+        """Interpret a word as a zone, a special value, a part of the date or time, or a label for the next field."""
         if signed:
             raise _FormatError
+
+        # As in PostgreSQL, zone abbreviations take precedence over keywords, and full zone names come last.
         zone = zone_of_abbreviation(word) if word in abbreviations() else None
         if zone is not None:
             self.mark(_OFFSET)
@@ -456,12 +465,13 @@ class _Reader:
                 raise _FormatError
             self.mark(_WHOLE_DATE | _CLOCK | _OFFSET)
             self.special = word
-        elif word == "allballs":
+        elif word == "allballs":  # 00:00:00 UTC
             self.mark(_CLOCK | _OFFSET)
             self.set_offset(0)
         elif self.time_only and (word in _MONTHS or word in _WEEKDAYS):
             raise _FormatError
         elif word in _MONTHS:
+            # In "8 Jan" with the order MDY, the number that was taken for the month turns out to be the day.
             if self.seen & _MONTH and not self.month_is_text and not self.seen & _DAY and 1 <= self.month <= 31:
                 self.mark(_DAY)
                 self.day = self.month
@@ -470,7 +480,7 @@ class _Reader:
             self.month_is_text = True
             self.month = _MONTHS[word]
         elif word in _WEEKDAYS:
-            self.mark(_WEEKDAY)
+            self.mark(_WEEKDAY)  # PostgreSQL does not compare it with the date.
         elif word in _IGNORED:
             pass
         elif word in ("am", "pm"):
@@ -480,12 +490,14 @@ class _Reader:
             self.mark(_ERA)
             self.is_bc = word == "bc"
         elif word == "dst":
+            # "MET DST" is one hour ahead of the zone before it.
             if self.zone is None:
                 raise _FormatError
             self.set_offset(self.zone.offset_at(0) + 3600)
         elif word in _JULIAN:
-            self.pending = "julian"
+            self.pending = "julian"  # The next number is a Julian day: J2451187.
         elif word == "t":
+            # ISO 8601 puts a T between a complete date and the time.
             if not self.time_only and self.seen & _WHOLE_DATE != _WHOLE_DATE:
                 raise _FormatError
             self.pending = "time"
@@ -542,7 +554,11 @@ class _Reader:
                 raise _RangeError(False)
             year = 1 - year
         elif self.two_digits:
-            year += 2000 if year < 70 else 1900 if year < 100 else 0
+            # The year is the one nearest to 2020.
+            if year < 70:
+                year += 2000
+            elif year < 100:
+                year += 1900
         elif year <= 0:
             raise _RangeError(False)
         if self.day_of_year:

@@ -145,16 +145,25 @@ class _Differences:
         if data is None or codec is None:
             return
         self.errors = f"boreal-{name}"
+
+        # Python's codec decodes some bytes to another character than PostgreSQL does, or accepts bytes that it refuses.
         self.instead = {ord(character): text or _NOTHING for character, text in data["instead"].items()}
+
+        # The codec calls the error handler only for a character that it cannot encode. Each character that needs other
+        # bytes is therefore replaced with a placeholder from a private use area, which the handler looks up.
         written: dict[int, bytes] = {}
         for place, (character, octets) in enumerate(data["write"].items()):
             self.refused[ord(character)] = _PRIVATE + place
             written[_PRIVATE + place] = bytes.fromhex(octets)
             if octets and int(octets, 16) < 0x80:
                 self.to_ascii[ord(character)] = int(octets, 16)
+
+        # Python maps the private use area in some character sets where PostgreSQL does not.
         if not data["private"]:
             self.instead |= dict.fromkeys(range(0xE000, 0xF900), _NOTHING)
             self.refused |= dict.fromkeys(range(0xE000, 0xF900), ord(_NOTHING))
+
+        # These byte sequences are unknown to the codec. They have up to three bytes, and the longest one wins.
         read = {bytes.fromhex(octets): character for octets, character in data["read"].items()}
 
         def handle(error: UnicodeError) -> tuple[str | bytes, int]:

@@ -130,7 +130,9 @@ def _digits_off_midpoint(value: float) -> str:
 
 
 def _format_special(value: float) -> str:
-    return "NaN" if value != value else "Infinity" if value > 0 else "-Infinity"
+    if value != value:
+        return "NaN"
+    return "Infinity" if value > 0 else "-Infinity"
 
 
 def format_float4(value: float, extra_float_digits: int = 1) -> str:

@@ -66,9 +66,12 @@ def parse_integer(text: str, type_name: str, low: int, high: int) -> int:
     sign, hexadecimal, octal, binary, decimal = match.groups()
     if decimal is not None:
         value = saturating_int(decimal.replace("_", ""))
+    elif hexadecimal:
+        value = int(hexadecimal.replace("_", ""), 16)
+    elif octal:
+        value = int(octal.replace("_", ""), 8)
     else:
-        digits, base = (hexadecimal, 16) if hexadecimal else (octal, 8) if octal else (binary, 2)
-        value = int(digits.replace("_", ""), base)
+        value = int(binary.replace("_", ""), 2)
     if sign == "-":
         value = -value
     if not low <= value <= high:

@@ -134,7 +134,12 @@ class _Parts:
         scaled = fraction * microseconds
         whole = int(scaled)
         rest = scaled - whole
-        self.microseconds += whole + (1 if rest > 0.5 else -1 if rest < -0.5 else 0)
+        # PostgreSQL rounds to the nearest microsecond, and an exact half toward zero.
+        if rest > 0.5:
+            whole += 1
+        elif rest < -0.5:
+            whole -= 1
+        self.microseconds += whole
 
     def finish(self, negate: bool) -> Interval:
         """Build the interval. Raises if one field overflows (22015) or if years plus months do (22008)."""
@@ -346,16 +351,22 @@ def _format_postgres(value: Interval) -> str:
             parts.append(f"{'+' if is_before and number > 0 else ''}{number} {unit}{'' if number == 1 else 's'}")
             is_before = number < 0
     if value.microseconds or not parts:
-        sign = "-" if value.microseconds < 0 else "+" if is_before else ""
+        plus = "+" if is_before else ""  # A positive field shows its sign only after a negative one.
+        sign = "-" if value.microseconds < 0 else plus
         clock = f"{abs(hours):02d}:{abs(minutes):02d}:{abs(seconds):02d}{format_fraction(abs(microseconds))}"
         parts.append(sign + clock)
     return " ".join(parts)
 
 
 def _format_verbose(value: Interval) -> str:
+    """Format an interval in the style postgres_verbose, such as "@ 1 year 2 mons -3 days ago".
+
+    The first field that is not zero is shown without a sign. If it is negative, the text ends with "ago", and the signs
+    of all later fields are inverted.
+    """
     years, months, days, hours, minutes, seconds, microseconds = interval_fields(value)
     text = "@"
-    is_before: bool | None = None
+    is_before: bool | None = None  # None until a field has been shown
     units = ((years, "year"), (months, "mon"), (days, "day"), (hours, "hour"), (minutes, "min"))
     for number, unit in units:
         if number == 0:
@@ -366,6 +377,8 @@ def _format_verbose(value: Interval) -> str:
         else:
             shown = -number if is_before else number
         text += f" {shown} {unit}{'' if shown == 1 else 's'}"
+
+    # The seconds are separate, because a fraction such as -0.5 has a sign that its whole part lacks.
     if seconds or microseconds:
         negative = seconds < 0 or microseconds < 0
         if is_before is None:
@@ -374,18 +387,23 @@ def _format_verbose(value: Interval) -> str:
             sign = "-" if negative != is_before else ""
         plural = "" if abs(seconds) == 1 and microseconds == 0 else "s"
         text += f" {sign}{abs(seconds)}{format_fraction(abs(microseconds))} sec{plural}"
+
     if is_before is None:
         text += " 0"
     return text + " ago" if is_before else text
 
 
 def _format_standard(value: Interval) -> str:
+    """Format an interval in the style sql_standard."""
     years, months, days, hours, minutes, seconds, microseconds = interval_fields(value)
     numbers = (value.months, days, value.microseconds)
     has_negative, has_positive = any(number < 0 for number in numbers), any(number > 0 for number in numbers)
     has_clock = bool(days or value.microseconds)
     if not has_negative and not has_positive:
         return "0"
+
+    # The standard allows one sign, and either years and months or days and a time. Any other value shows all three
+    # parts, each with its sign: +1-2 -3 +4:05:06.
     if (has_negative and has_positive) or (value.months and has_clock):
         return (
             f"{'-' if value.months < 0 else '+'}{abs(years)}-{abs(months)}"
@@ -393,6 +411,8 @@ def _format_standard(value: Interval) -> str:
             f" {'-' if value.microseconds < 0 else '+'}{abs(hours)}:{abs(minutes):02d}:{abs(seconds):02d}"
             f"{format_fraction(abs(microseconds))}"
         )
+
+    # A standard value is 1-2, 3 4:05:06 or 4:05:06, and a leading sign applies to all its fields.
     sign = "-" if has_negative else ""
     if value.months:
         return f"{sign}{abs(years)}-{abs(months)}"

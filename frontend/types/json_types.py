@@ -94,6 +94,8 @@ def dump_json(value: Any) -> str:
 
 
 def _dump(value: Any, write: Callable[[str], None]) -> None:
+    """Pass the canonical jsonb text of a value to `write`, in pieces."""
+    # A `JsonNumber` is a string that holds the number's text, so it is tested first.
     if isinstance(value, JsonNumber):
         write(value)
     elif isinstance(value, str):
@@ -105,6 +107,8 @@ def _dump(value: Any, write: Callable[[str], None]) -> None:
     elif value is False:
         write("false")
     elif isinstance(value, dict):
+        # The opening bracket serves as the first separator, so an empty container has to write both brackets at its
+        # end.
         separator = "{"
         for key in sorted(value, key=key_order):
             write(separator)
@@ -155,6 +159,7 @@ class _Checker:
         return self.error(f'Expected {what}, but found "{self.token}".')
 
     def advance(self) -> None:
+        """Read the next token into `token`, and set `kind` to "end", "string", "scalar" or the punctuation itself."""
         text = self.text
         while self.position < len(text) and text[self.position] in _WHITESPACE:
             self.position += 1
@@ -162,6 +167,9 @@ class _Checker:
             self.kind = "end"
             self.token = ""
             return
+
+        # The pattern matches punctuation, a number or an opening quote. Anything else must be one of the three
+        # keywords. As in PostgreSQL, an error shows the whole word and not only its first character.
         start = self.position
         match = _TOKEN.match(text, start)
         if match is None:
@@ -176,26 +184,31 @@ class _Checker:
                 self.position = start + len(self.token)
                 return
             raise self.error(f'Token "{self.token}" is invalid.')
+
         if match["string"]:
             self.read_string()
             self.kind = "string"
             self.token = text[start : self.position]
             return
+
         self.position = match.end()
         self.token = match.group()
         if match["structure"]:
             self.kind = self.token
             return
+
+        # A number must end here: 01 and 1x are each one invalid token, and not two tokens.
         tail = _NUMBER_TAIL.match(text, self.position)
         if tail and tail.group():
             raise self.error(f'Token "{self.token}{tail.group()}" is invalid.')
         self.kind = "scalar"
 
     def read_string(self) -> None:
+        """Check the string whose opening quote is at the current position, and move past its closing quote."""
         text = self.text
         start = self.position
         position = start + 1
-        high: int | None = None
+        high: int | None = None  # the first half of a surrogate pair, which only the second half may follow
         while True:
             if position >= len(text):
                 raise self.error(f'Token "{text[start:]}" is invalid.')
@@ -206,6 +219,7 @@ class _Checker:
                     raise self.error(f'Token "{text[start:]}" is invalid.')
                 escape = text[position]
                 if escape == "u":
+                    # An escape that the end of the text cuts short is reported as an unterminated string.
                     digits = re.match(r"[0-9a-fA-F]{0,4}", text[position + 1 :])
                     found = digits.group() if digits else ""
                     if len(found) < 4:
@@ -222,6 +236,7 @@ class _Checker:
                     if escape not in '"\\/bfnrt':
                         raise self.error(f'Escape sequence "\\{escape}" is invalid.')
             else:
+                # An unescaped character may be anything but a control character.
                 if high is not None:
                     raise self.error("Unicode low surrogate must follow a high surrogate.")
                 if character == '"':
@@ -251,11 +266,14 @@ class _Checker:
             raise self.error(f'Expected end of input, but found "{self.token}".')
 
     def check_value(self, depth: int) -> None:
+        """Check the value that starts at the current token, and move past it."""
         if depth > _DEPTH_MAX:
             raise SqlError("54001", "stack depth limit exceeded")
         if self.kind in ("string", "scalar"):
             self.advance()
         elif self.kind == "{":
+            # An object is empty, or has pairs of a string and a value. PostgreSQL's error lists the tokens that could
+            # have come, and a closing brace cannot come after a comma.
             self.advance()
             if self.kind == "}":
                 self.advance()
@@ -269,6 +287,7 @@ class _Checker:
                     raise self.expected('":"')
                 self.advance()
                 self.check_value(depth + 1)
+
                 if self.kind == "}":
                     break
                 if self.kind != ",":
@@ -277,6 +296,7 @@ class _Checker:
                 what = "string"
             self.advance()
         elif self.kind == "[":
+            # An array is empty, or has a value before each comma and before its closing bracket.
             self.advance()
             if self.kind == "]":
                 self.advance()
@@ -357,17 +377,26 @@ def _extend_key(key: list[Any], value: Any, string_key: Callable[[str], Any]) ->
 
 
 def _compare(left: Any, right: Any, string_key: Callable[[str], Any]) -> int:
+    """Return -1, 0 or 1 for two values in the order of jsonb."""
+    # The text is canonical, so members with the same text are equal and need not be decoded.
     if type(left) is msgspec.Raw:
         if left == right:
             return 0
         left, right = _decoded(bytes(left)), _decoded(bytes(right))
+
+    # Values of different kinds are ordered by kind: null, string, number, boolean, array, object.
     rank, other = _RANKS[type(left)], _RANKS[type(right)]
     if rank != other:
         return -1 if rank < other else 1
     if rank < _ARRAY:
         if rank == _STRING and left != right:
             left, right = string_key(left), string_key(right)
-        return 0 if left == right else -1 if left < right else 1
+        if left == right:
+            return 0
+        return -1 if left < right else 1
+
+    # The container with more members is greater. Otherwise the first difference decides. Iterating over objects yields
+    # their keys, and each key is compared before its value.
     if len(left) != len(right):
         return -1 if len(left) < len(right) else 1
     for one, two in zip(left, right, strict=True):

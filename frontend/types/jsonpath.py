@@ -194,6 +194,8 @@ class _Parser:
                 return left
 
     def _operand(self) -> Node:
+        """Parse an operand of a binary operator: a signed value, a unary predicate, or a value with its accessors."""
+        # As in PostgreSQL, the sign of a number becomes part of the constant.
         if self.kind in ("+", "-"):
             sign, operand = self._take(self.kind), self._value(_PRIORITIES["sign"])
             if operand.kind == "constant" and isinstance(operand.parts[0], JsonNumber):
@@ -203,12 +205,16 @@ class _Parser:
                     else Node("constant", (json_number(Decimal(operand.parts[0]).copy_negate()),))
                 )
             return Node("sign", (sign, operand))
+
+        # Only `exists (...)` or a predicate in parentheses can be negated.
         is_negated = self.accept("!")
         if self.accept("exists"):
             node = Node("exists", (self._enclosed(is_predicate=False),))
             return Node("!", (node,)) if is_negated else node
         if is_negated:
             return Node("!", (self._enclosed(is_predicate=True),))
+
+        # Parentheses enclose a value or a predicate, and only a predicate can be tested with `is unknown`.
         if self.accept("("):
             node = self.operation(0)
             self._expect(")")
@@ -217,6 +223,8 @@ class _Parser:
                 return Node("is unknown", (node,))
         else:
             node = self._primary()
+
+        # Accessors extend a chain even if it is in parentheses, so that ($.a).b is the same path as $.a.b.
         chain = list(node.parts) if node.kind == "chain" else [node]
         while self.kind in (".", "[", "?"):
             chain.append(self._accessor())
@@ -235,7 +243,9 @@ class _Parser:
         text = self._take("$", "@", "string", "number", "variable")
         if kind == "number":
             return Node("constant", (json_number(parse_numeric(text)),))
-        return Node(kind) if kind in ("$", "@") else Node("constant" if kind == "string" else kind, (text,))
+        if kind in ("$", "@"):
+            return Node(kind)
+        return Node("constant" if kind == "string" else kind, (text,))
 
     def _accessor(self) -> Node:
         if self.accept("?"):
@@ -315,8 +325,11 @@ def _text(node: Node, outer_priority: int = -1) -> str:
     """Print a node, in parentheses unless its operator binds more tightly than `outer_priority`."""
     kind, parts = node
     priority = _PRIORITIES.get(kind, 6)
+
+    # The cases that return directly never need parentheses. Only the operators, from "sign" on, reach the last line.
     match kind:
         case "chain":
+            # Without parentheses, a dot would be read as a decimal point, or apply only to the last operand.
             first = parts[0]
             is_number = first.kind == "constant" and isinstance(first.parts[0], JsonNumber)
             is_operation = first.kind in PREDICATES or first.kind in _PRIORITIES
@@ -326,8 +339,10 @@ def _text(node: Node, outer_priority: int = -1) -> str:
         case "variable" | "key":
             return ("." if kind == "key" else "$") + encode_basestring(parts[0])
         case "[]":
+            # Each subscript is an index or a range, whose upper bound may be missing.
             return f"[{','.join([' to '.join([_text(bound) for bound in pair if bound]) for pair in parts])}]"
         case "**":
+            # A range of one level is shown as that level, and the range of all levels is not shown.
             levels = ["last" if level == LAST_LEVEL else str(level) for level in dict.fromkeys(parts)]
             return ".**" if parts == (0, LAST_LEVEL) else f".**{{{' to '.join(levels)}}}"
         case "method":
@@ -341,9 +356,9 @@ def _text(node: Node, outer_priority: int = -1) -> str:
         case "like_regex":
             text = f"{_text(parts[0], priority)} like_regex {encode_basestring(parts[1])}"
             text += parts[2] and f' flag "{parts[2]}"'
-        case _ if parts:
+        case _ if parts:  # a binary operator
             text = f"{_text(parts[0], priority)} {kind} {_text(parts[1], priority)}"
-        case _:
+        case _:  # a node that is only its symbol, such as $, @ or last
             return kind
     return f"({text})" if priority <= outer_priority else text
 

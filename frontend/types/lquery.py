@@ -49,6 +49,7 @@ def split_word(word: str) -> tuple[str, str]:
 
 
 def _level(item: str) -> Level:
+    """Parse one item of a pattern: `*` or alternative words, and an optional count in braces."""
     match = _LEVEL.fullmatch(item)
     if match is None:
         raise SqlError("42601", "lquery syntax error", detail=f'Invalid item "{item[:100]}".')
@@ -56,17 +57,35 @@ def _level(item: str) -> Level:
     choices = tuple(map(split_word, words.split("|") if words else ()))
     if any(len(word) > ltree.LABEL_LENGTH_MAX for word, _ in choices):
         raise SqlError("42622", "label string is too long")
+
+    # Without a count, words match exactly one label, and `*` matches any number of labels.
     text = negation + "|".join(map("".join, choices)) if choices else "*"
     if first is None and choices:
         return Level(choices, bool(negation), 1, 1, text)
+
+    low, high = _count_limits(first, comma, last)
+
+    # PostgreSQL writes the shortest form: {n} for equal limits, no limit that has its default, and `*` for `*{,}`.
+    high_text = "" if high == ltree.LABELS_MAX else high
+    count = str(low) if low == high else f"{low or ''},{high_text}"
+    return Level(choices, bool(negation), low, high, f"{text}{{{count}}}" if choices or count != "," else text)
+
+
+def _count_limits(first: str | None, comma: str | None, last: str | None) -> tuple[int, int]:
+    """Return the lowest and highest number of labels for the parts of a count: {n}, {n,}, {,m} or {n,m}."""
     low = saturating_int(first or "0")
-    high = saturating_int(last) if last else low if first and not comma else ltree.LABELS_MAX
+    if last:
+        high = saturating_int(last)
+    elif first and not comma:
+        high = low
+    else:
+        high = ltree.LABELS_MAX
+
     if max(low, high) > ltree.LABELS_MAX:
         raise SqlError("54000", "lquery syntax error", detail=f"A limit exceeds the maximum ({ltree.LABELS_MAX}).")
     if low > high:
         raise SqlError("42601", "lquery syntax error", detail=f"Low limit ({low}) is greater than high limit ({high}).")
-    count = str(low) if low == high else f"{low or ''},{'' if high == ltree.LABELS_MAX else high}"
-    return Level(choices, bool(negation), low, high, f"{text}{{{count}}}" if choices or count != "," else text)
+    return low, high
 
 
 BEHAVIOR = ltree.behavior(lambda text: ".".join([level.text for level in levels_of(text)]))

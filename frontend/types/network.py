@@ -51,7 +51,9 @@ def parse(text: str, kind: Literal["inet", "cidr"]) -> bytes:
     body, slash, mask = text.partition("/")
     if ":" in body:
         address = _parse_v6(body)
-        length = 128 if not slash else _number(mask, 128) if mask == "0" or not mask.startswith("0") else None
+        if mask != "0" and mask.startswith("0"):  # PostgreSQL accepts leading zeros only in an IPv4 mask.
+            raise invalid_syntax(kind, text)
+        length = _number(mask, 128) if slash else 128
     else:
         length = None if not slash else _number(mask, 32)
         if slash and length is None:
@@ -88,6 +90,10 @@ def _parse_v4(body: str, length: int | None) -> tuple[bytes | None, int | None]:
     return octets.ljust(4, b"\0"), length
 
 
+_CLASS_MASKS = ((240, 32), (224, 8), (192, 24), (128, 16), (0, 8))
+"""The lowest first octet and the default mask length of the IPv4 network classes E, D, C, B and A."""
+
+
 def _parse_v4_network(body: str, length: int | None) -> tuple[bytes | None, int | None]:
     """Parse an IPv4 cidr, in decimal or hexadecimal, into (address, mask length).
 
@@ -104,7 +110,7 @@ def _parse_v4_network(body: str, length: int | None) -> tuple[bytes | None, int 
         return None, None
     if length is None:
         first = octets[0]
-        by_class = 32 if first >= 240 else 8 if first >= 224 else 24 if first >= 192 else 16 if first >= 128 else 8
+        by_class = next(mask_length for lowest, mask_length in _CLASS_MASKS if first >= lowest)
         length = max(by_class, len(octets) * 8)
         if length == 8 and first == 224:
             length = 4
@@ -180,7 +186,8 @@ def short_network_text(value: bytes) -> str:
     start, count = _longest_zeros(words, 1)
     tail = [f"{word:x}" for word in words]
     if shown > 6 and start == 0 and (count == 6 or (count == 5 and words[5] == 0xFFFF)):
-        octets = 2 if shown == 7 else 3 if length <= 120 else 4
+        # An embedded IPv4 address is dotted, and shows the octets that the mask reaches, but at least two.
+        octets = max((length + 7) // 8 - 12, 2)
         tail[6:] = [".".join(map(str, address[12 : 12 + octets]))]
     text = f"{':'.join(tail[:start])}::{':'.join(tail[start + count :])}" if count else ":".join(tail)
     return f"{text}/{length}"
@@ -223,15 +230,22 @@ def _receive(data: bytes, kind: Literal["inet", "cidr"]) -> bytes:
 def parse_mac(text: str) -> bytes:
     """Parse a macaddr: six numbers separated by colons or hyphens, or hex digits in one, two or three groups."""
     body = text.strip()
+
+    # The notations are tried in the order of PostgreSQL's `macaddr_in`.
     for separator, groups in ((":", 6), ("-", 6), (":", 2), ("-", 2), (".", 3), ("-", 3), ("", 1)):
         parts = body.split(separator) if separator else [body]
         if len(parts) != groups or not all(part and set(part) <= _HEX for part in parts):
             continue
+
+        # A group such as 08002b holds several octets. PostgreSQL reads up to two digits for each, so only the last
+        # octet of a group may have a single digit.
         if groups < 6:
             each = 6 // groups
             if any(not each * 2 - 1 <= len(part) <= each * 2 for part in parts):
                 continue
             parts = [part[place : place + 2] for part in parts for place in range(0, each * 2, 2)]
+
+        # With six groups, a number can have any length.
         numbers = [int(part, 16) for part in parts]
         if max(numbers) > 255:
             raise SqlError("22003", f'invalid octet value in "macaddr" value: "{text}"')

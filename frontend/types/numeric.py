@@ -135,8 +135,12 @@ def parse_numeric(text: str) -> Decimal:
         if based is None:
             raise invalid_syntax("numeric", text)
         sign, hexadecimal, octal, binary = based.groups()
-        digits, base = (hexadecimal, 16) if hexadecimal else (octal, 8) if octal else (binary, 2)
-        integer = int(digits.replace("_", ""), base)
+        if hexadecimal:
+            integer = int(hexadecimal.replace("_", ""), 16)
+        elif octal:
+            integer = int(octal.replace("_", ""), 8)
+        else:
+            integer = int(binary.replace("_", ""), 2)
         return normalize(of_integer(-integer if sign == "-" else integer))
     sign, whole, fraction, exponent_text = match.groups("")
     exponent = saturating_int(exponent_text.replace("_", "")) if exponent_text else 0
@@ -237,8 +241,9 @@ def _encode_binary(value: Decimal) -> bytes:
 
 def _encode_any_binary(value: Decimal) -> bytes:
     if not value.is_finite():
-        sign = 0xC000 if value.is_nan() else 0xD000 if value > 0 else 0xF000
-        return struct.pack(">hhHH", 0, 0, sign, 0x20 if sign != 0xC000 else 0)
+        if value.is_nan():
+            return struct.pack(">hhHH", 0, 0, 0xC000, 0)
+        return struct.pack(">hhHH", 0, 0, 0xD000 if value > 0 else 0xF000, 0x20)
     scale: int = -value.as_tuple().exponent  # type: ignore[operator]
     if not value:
         return struct.pack(">hhHH", 0, 0, 0, scale)

@@ -190,7 +190,13 @@ def line_contains(line: Line, point: Point) -> bool:
 def line_to_point(line: Line, point: Point) -> Nearest:
     """Find the point of a line that is closest to a point."""
     a, b, _ = line
-    foot = line_crossing(_sloped_line(point, inf if is_zero(a) else 0.0 if is_zero(b) else divide(b, a)), line)
+    if is_zero(a):  # The line is horizontal.
+        perpendicular_slope = inf
+    elif is_zero(b):
+        perpendicular_slope = 0.0
+    else:
+        perpendicular_slope = divide(b, a)
+    foot = line_crossing(_sloped_line(point, perpendicular_slope), line)
     return (nan, point) if foot is None else (distance(foot, point), foot)
 
 
@@ -329,24 +335,36 @@ def _half_turns(start: Point, end: Point) -> int | None:
     Return None if the origin is on the edge.
     """
     (x0, y0), (x, y) = start, end
+
+    # The edge ends on the x axis.
     if is_zero(y):
         if is_zero(x):
             return None
         is_right = is_less(0.0, x)
         if is_zero(y0):
-            return 0 if (is_less(0.0, x0) if is_right else is_less(x0, 0.0)) else None
-        return (1 if is_less(y0, 0.0) else -1) if is_right else 0
+            is_on_same_side = is_less(0.0, x0) if is_right else is_less(x0, 0.0)
+            return 0 if is_on_same_side else None
+        if not is_right:
+            return 0
+        return 1 if is_less(y0, 0.0) else -1
+
+    # The edge starts on the axis, or stays on one side of it.
     direction = 1 if is_less(0.0, y) else -1
     if is_zero(y0):
         return 0 if is_less(x0, 0.0) else direction
     if is_less(0.0, direction * y0):
         return 0
+
+    # The edge crosses the axis. If its ends are on both sides of the y axis too, the cross product tells on which side
+    # of the origin it passes.
     if is_at_most(0.0, x) and is_less(0.0, x0):
         return 2 * direction
     if is_less(x, 0.0) and is_at_most(x0, 0.0):
         return 0
     turn = subtract(multiply(subtract(x, x0), y), multiply(subtract(y, y0), x))
-    return None if is_zero(turn) else 0 if is_less(0.0, direction * turn) else 2 * direction
+    if is_zero(turn):
+        return None
+    return 0 if is_less(0.0, direction * turn) else 2 * direction
 
 
 def polygon_contains_point(polygon: Polygon, point: Point) -> bool:
@@ -405,5 +423,9 @@ def _contains_segment(polygon: Polygon, segment: Segment, first: int) -> bool:
 def _beyond_edge(segment: Segment, edge: Segment) -> list[Segment]:
     """Return the rest of a segment that starts on an edge and runs along it to a vertex, or [] if it does not."""
     start, end = segment
-    vertices = edge[1:] if is_same_point(start, edge[0]) else edge[:1] if is_same_point(start, edge[1]) else edge
+    vertices: tuple[Point, ...] = edge
+    if is_same_point(start, edge[0]):
+        vertices = edge[1:]
+    elif is_same_point(start, edge[1]):
+        vertices = edge[:1]
     return [(end, vertex) for vertex in vertices if segment_contains(segment, vertex)][:1]

@@ -242,7 +242,9 @@ _MULTIRANGES = {member: oid for oid, member in MULTIRANGE_RANGES.items()}
 
 def plain_key(value: Any) -> Any:
     """Return the comparison key for a bound that is a float, text, bytes or a `KeyedBound`."""
-    return float_key(value) if isinstance(value, float) else value[0] if type(value) is tuple else value
+    if isinstance(value, float):
+        return float_key(value)
+    return value[0] if type(value) is tuple else value
 
 
 _KEYS: dict[int, Callable[[Any], Any]] = {oids.NUMERIC: numeric_key, 0: plain_key}
@@ -372,6 +374,8 @@ def split_multirange(text: str) -> Iterator[str]:
     if text[place : place + 1] != "{":
         refuse("Missing left brace.")
     place = skip_space(text, place + 1)
+
+    # Unless the list is empty, each item is a range in brackets, or the word "empty", which adds nothing.
     if text[place : place + 1] != "}":
         while True:
             if text[place : place + 1] in ("[", "("):
@@ -383,12 +387,15 @@ def split_multirange(text: str) -> Iterator[str]:
                 end = place + len(_EMPTY_WORD)
             else:
                 refuse("Expected range start." if place < len(text) else "Unexpected end of input.")
+
+            # A comma must be followed by another item, so the closing brace is accepted only here.
             place = skip_space(text, end)
             if text[place : place + 1] == "}":
                 break
             if text[place : place + 1] != ",":
                 refuse("Expected comma or end of multirange." if place < len(text) else "Unexpected end of input.")
             place = skip_space(text, place + 1)
+
     if skip_space(text, place + 1) < len(text):
         refuse("Junk after closing right brace.")
 
@@ -418,8 +425,16 @@ def _send_range(value: Range, send: Callable[[Any], bytes]) -> bytes:
     lower, upper, bounds = value
     if not bounds:
         return bytes((_FLAG_EMPTY,))
-    flags = _FLAG_NO_LOWER if lower is None else _FLAG_LOWER_INCLUSIVE if bounds[0] == "[" else 0
-    flags |= _FLAG_NO_UPPER if upper is None else _FLAG_UPPER_INCLUSIVE if bounds[1] == "]" else 0
+
+    flags = 0
+    if lower is None:
+        flags |= _FLAG_NO_LOWER
+    elif bounds[0] == "[":
+        flags |= _FLAG_LOWER_INCLUSIVE
+    if upper is None:
+        flags |= _FLAG_NO_UPPER
+    elif bounds[1] == "]":
+        flags |= _FLAG_UPPER_INCLUSIVE
     return bytes((flags,)) + b"".join([_with_length(send(bound)) for bound in (lower, upper) if bound is not None])
 
 

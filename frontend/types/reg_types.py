@@ -14,7 +14,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import parse_unsigned
-from frontend.types.interface import TypeBehavior, malformed_binary
+from frontend.types.interface import TypeBehavior, check_length
 
 ToText = Callable[[int, Context], str | None]
 FromText = Callable[[str, Context], int]
@@ -47,9 +47,11 @@ def set_name_resolver(kind: str, to_text: ToText, from_text: FromText) -> None:
 
 
 def _behavior(oid: int) -> TypeBehavior:
+    """Build the behavior of a reg* type, whose values are OIDs that are read and written as names."""
     name = next(name for name, candidate in _NAMES.items() if candidate == oid)
 
     def input_name(text: str, typmod: int, context: Context) -> int:
+        # A dash means no object, and a number is taken as an OID without a check that the object exists.
         if text == "-":
             return 0
         if text.isdigit() and text.isascii():
@@ -61,17 +63,15 @@ def _behavior(oid: int) -> TypeBehavior:
 
     def output_name(value: int, context: Context) -> str:
         if value == 0:
-            return "0" if oid in (oids.REGOPER, oids.REGOPERATOR) else "-"
+            return "0" if oid in (oids.REGOPER, oids.REGOPERATOR) else "-"  # A dash is the name of an operator.
+
+        # An OID that names no object is shown as a number.
         resolver = _RESOLVERS.get(oid)
         text = resolver[0](value, context) if resolver is not None else None
         return str(value) if text is None else text
 
     def receive(data: bytes, typmod: int, context: Context) -> int:
-        if len(data) != 4:
-            raise malformed_binary(
-                "insufficient data left in message" if len(data) < 4 else "incorrect binary data format"
-            )
-        return int.from_bytes(data, "big")
+        return int.from_bytes(check_length(data, 4), "big")
 
     def send(value: int, context: Context) -> bytes:
         return struct.pack(">I", value)

@@ -156,8 +156,9 @@ class _State:
     def _advance(self, term: Term, done: int, rest: _Thread) -> Iterator[_Thread]:
         """Yield the threads that one thread becomes without reading a character."""
         if term.kind == "character":
-            self.waiting.append((term, rest))
+            self.waiting.append((term, rest))  # Only the next character can move this thread.
         elif term.kind == "constraint":
+            # A constraint that has failed ends the thread. If it has not been tested here, the state asks for that.
             if (term, True) in self.outcomes:
                 yield rest
             elif (term, False) not in self.outcomes:
@@ -165,9 +166,12 @@ class _State:
         elif term.kind in ("alternatives", "group"):
             yield from [(part, 0, rest) for part in term.parts]
         elif term.kind == "sequence":
+            # `done` counts the matched parts. A backward scan takes them from the end.
             place = ~done if self.is_backward else done
             yield rest if done == len(term.parts) else (term.parts[place], 0, (term, done + 1, rest))
         else:
+            # A repetition may end once it has its minimum, and may go on until its maximum. Without a maximum, the
+            # count stops at the minimum, so that the number of states stays finite.
             if done >= term.low:
                 yield rest
             if done != term.high:

@@ -293,17 +293,22 @@ class _Parser:
     # grammar
 
     def alternatives(self, closing: bool) -> Node:
+        """Parse branches that are separated by `|`."""
         branches = [self.branch(closing)]
         while self.peek() == "|":
             self.place += 1
             branches.append(self.branch(closing))
         if len(branches) == 1:
             return branches[0]
-        self.saw_long = True
+        self.saw_long = True  # In PostgreSQL, an alternation always prefers the longest match.
+
+        # Single characters merge into one set, which leaves the engines no choice: a|[bc] becomes [abc].
         if all(branch.set_source for branch in branches):
             characters = frozenset().union(*(branch.first for branch in branches))
             inside = "".join(branch.set_source for branch in branches)
             return Node(f"[{inside}]", characters, False, "long", single=characters, set_source=inside, last=characters)
+
+        # If the next character does not decide the branch, the engines may take another one than PostgreSQL would.
         seen: set[int] = set()
         overlaps = False
         for branch in branches:
@@ -314,6 +319,7 @@ class _Parser:
         self.chooses_strings = True
 
         def ways(each: list[int]) -> int:
+            # `re` may try all of the branches that overlap, but otherwise gets beyond the first character of only one.
             return min(WAYS_MAX, sum(each)) if overlaps else max(each)
 
         return Node(
@@ -410,6 +416,7 @@ class _Parser:
         )
 
     def bounds(self) -> tuple[int, int | None, str] | None:
+        """Parse a quantifier into (minimum, maximum or None, source). Return None if none comes next."""
         character = self.peek()
         if character == "*":
             self.place += 1
@@ -420,6 +427,8 @@ class _Parser:
         if character == "?":
             self.place += 1
             return 0, 1, "?"
+
+        # A brace starts a bound only if a digit follows it.
         found = _COUNT.match(self.text, self.place)
         if found is None:
             return None
@@ -428,18 +437,26 @@ class _Parser:
             raise invalid("braces {} not balanced" if self.at_end() else "invalid repetition count(s)")
         self.place += 1
         low = saturating_int(found[1])
-        high = low if found[2] is None else saturating_int(found[3]) if found[3] else None
+        if found[2] is None:  # {m}
+            high, source = low, f"{{{low}}}"
+        elif found[3]:  # {m,n}
+            high = saturating_int(found[3])
+            source = f"{{{low},{high}}}"
+        else:  # {m,}
+            high, source = None, f"{{{low},}}"
         if low > REPEAT_MAX or (high is not None and (high > REPEAT_MAX or high < low)):
             raise invalid("invalid repetition count(s)")
-        return low, high, f"{{{low}}}" if found[2] is None else f"{{{low},{'' if high is None else high}}}"
+        return low, high, source
 
     def atom(self) -> tuple[Node, bool]:
         """Parse one atom and return (node, whether it is a constraint). A constraint cannot be quantified."""
         character = self.peek()
         if character == "(":
             return self.parenthesis()
+
         self.place += 1
         if character == "[":
+            # [[:<:]] and [[:>:]] look like bracket expressions, but are other spellings of \m and \M.
             if self.text.startswith("[:<:]]", self.place):
                 self.place += 6
                 return self.boundary(_WORD_BEGINS)
@@ -449,10 +466,14 @@ class _Parser:
             return self.bracket(), False
         if character == ".":
             return self.anything(), False
+
+        # The engines' own `$` is not used at the end of the text, because in `re` it also matches before a final
+        # newline.
         if character == "^":
             return Node("(?m:^)" if self.flags.newline_anchors else r"\A"), True
         if character == "$":
             return Node("(?m:$)" if self.flags.newline_anchors else END), True
+
         if character == "\\":
             return self.escape()
         return self.literal(character), False
@@ -516,16 +537,21 @@ class _Parser:
         )
 
     def escape(self) -> tuple[Node, bool]:
+        """Parse what follows a backslash, and return (node, whether it is a constraint)."""
         if self.at_end():
             raise invalid("invalid escape \\ sequence")
         character = self.text[self.place]
         self.place += 1
         if not character.isascii() or not character.isalnum():
             return self.literal(character), False
+
+        # The class shorthands are \d, \s and \w, and their complements in upper case.
         if character in _CLASS_ESCAPES:
             return self.from_class(_CLASS_ESCAPES[character]), False
         if character.lower() in _CLASS_ESCAPES:
             return self.complement_of_class(_CLASS_ESCAPES[character.lower()]), False
+
+        # The constraints match at the ends of the text (\A, \Z), at the ends of a word (\m, \M, \y) or elsewhere (\Y).
         if character == "A":
             return Node(r"\A"), True
         if character == "Z":
@@ -538,6 +564,9 @@ class _Parser:
             return self.boundary(r"\b")
         if character == "Y":
             return self.boundary(_NO_BOUNDARY)
+
+        # A single digit is always a back reference. Several digits are one only if that many groups have been opened,
+        # and otherwise an octal character code.
         if character in "123456789":
             end = self.place
             while end < len(self.text) and self.text[end].isdigit() and self.text[end].isascii():
@@ -551,6 +580,8 @@ class _Parser:
                 self.refers_back = self.chooses_strings = True
                 group, source = self.groups_closed[number], f"(?:\\{number})"
                 return Node(source, EVERYTHING, group.nullable, parts=[group], last=EVERYTHING, kind="reference"), False
+
+        # Any other escape stands for one character, as it does in a bracket expression.
         self.place -= 1
         return self.literal(chr(self.character_escape())), False
 
@@ -585,60 +616,69 @@ class _Parser:
     # bracket expressions
 
     def bracket(self) -> Node:
+        """Parse a bracket expression after its opening bracket."""
         negated = self.peek() == "^"
         if negated:
             self.place += 1
+
+        # A closing bracket in the first position is an ordinary member.
         characters: set[int] = set()
         source = ""
-        empty = True
-        while True:
+        is_first = True
+        while is_first or self.peek() != "]":
             if self.at_end():
                 raise invalid("brackets [] not balanced")
-            if self.peek() == "]" and not empty:
-                self.place += 1
-                break
-            empty = False
-            if self.peek(2) == "[:":
-                name = self.bracketed_name(":")
-                if name not in _CLASSES:
-                    raise invalid("invalid character class")
-                if self.flags.ignore_case and name in ("upper", "lower"):
-                    name = "alpha"
-                members, inside = self.members(name)
-                characters |= members
-                source += inside
-                continue
-            if self.peek() == "\\" and self.peek(2)[1:] in ("d", "s", "w", "D", "S", "W"):
-                letter = self.peek(2)[1:]
-                self.place += 2
-                members, inside = self.members(_CLASS_ESCAPES[letter.lower()], negated=letter.isupper())
-                characters |= members
-                source += inside
-                continue
-            low = self.bracket_element()
-            high = low
-            if self.peek() == "-" and self.peek(2) not in ("-]", "-"):
-                self.place += 1
-                high = self.bracket_element()
-                if high < low:
-                    raise invalid("invalid character range")
-            characters |= {min(code, OTHER) for code in range(low, min(high, OTHER) + 1)} | (
-                {OTHER} if high >= 128 else set()
-            )
-            source += _escape_in_set(low) + (f"-{_escape_in_set(high)}" if high != low else "")
-            if self.flags.ignore_case:
-                others = self.flags.ctype.other_cases(low, high)
-                characters |= _codes(others)
-                source += others
+            is_first = False
+            members, inside = self.bracket_class() or self.bracket_range()
+            characters |= members
+            source += inside
+        self.place += 1
+
         if not negated:
             node = self.one_of(frozenset(characters), f"[{source}]")
             node.set_source = source
             return node
+
+        # OTHER stands for all non-ASCII characters, of which some may be outside the set even if others are in it.
         outside = EVERYTHING - (frozenset(characters) - {OTHER})
         if self.flags.newline_any:
             outside -= NEWLINE
             source += r"\n"
         return self.one_of(outside, f"[^{source}]")
+
+    def bracket_class(self) -> tuple[frozenset[int], str] | None:
+        """Parse a named class or a class shorthand into (characters, source). Return None if neither comes next."""
+        if self.peek(2) == "[:":
+            name = self.bracketed_name(":")
+            if name not in _CLASSES:
+                raise invalid("invalid character class")
+            if self.flags.ignore_case and name in ("upper", "lower"):
+                name = "alpha"
+            return self.members(name)
+        if self.peek() == "\\" and self.peek(2)[1:] in ("d", "s", "w", "D", "S", "W"):
+            letter = self.peek(2)[1:]
+            self.place += 2
+            return self.members(_CLASS_ESCAPES[letter.lower()], negated=letter.isupper())
+        return None
+
+    def bracket_range(self) -> tuple[frozenset[int], str]:
+        """Parse one character or a range in a bracket expression into (characters, source)."""
+        low = high = self.bracket_element()
+        if self.peek() == "-" and self.peek(2) not in ("-]", "-"):  # A hyphen in the last position is a member.
+            self.place += 1
+            high = self.bracket_element()
+            if high < low:
+                raise invalid("invalid character range")
+
+        characters = set(range(low, min(high, OTHER) + 1))
+        if high >= 128:
+            characters.add(OTHER)
+        source = _escape_in_set(low) + (f"-{_escape_in_set(high)}" if high != low else "")
+        if self.flags.ignore_case:
+            others = self.flags.ctype.other_cases(low, high)
+            characters |= _codes(others)
+            source += others
+        return frozenset(characters), source
 
     def bracketed_name(self, kind: str) -> str:
         end = self.text.find(kind + "]", self.place + 2)
@@ -731,13 +771,19 @@ def _is_deterministic(node: Node, following: frozenset[int], *, is_repeated: boo
     parts = node.parts
     if node.kind == "reference" or (node.capture and is_repeated):
         return False
+
+    # The next character must tell another round from the end of the repetition. A round can be followed by another.
     if node.kind == "repetition":
         if parts[0].nullable or (node.low != node.high and node.first & following):
             return False
         if node.high != 1:
             following, is_repeated = following | node.first, True
+
+    # Each character may start only one branch. If one starts several, their sizes add up to more than their union.
     if node.kind == "alternatives" and (node.nullable or sum(len(part.first) for part in parts) > len(node.first)):
         return False
+
+    # A sequence is walked backward, to collect the characters that can follow each part.
     for part in reversed(parts):
         if not _is_deterministic(part, following, is_repeated=is_repeated):
             return False

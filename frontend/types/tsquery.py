@@ -86,6 +86,7 @@ def value_of(tree: Node | None) -> bytes:
 @text_cache(64)
 def tree_of(value: bytes) -> Node | None:
     """Decode a value. Raises 22P03 or 08P01 if it is malformed."""
+    # The format is a count, and then the nodes in prefix order, with an operator's right operand before its left one.
     reader = BinaryReader(value)
     listed: list[Node] = []
     for _ in range(reader.integer(4)):
@@ -98,6 +99,8 @@ def tree_of(value: bytes) -> Node | None:
         else:
             raise SqlError("22P03", "invalid tsquery: unrecognized node")
     reader.finish()
+
+    # Read backward, that is postfix order: each operator finds its operands on top of the stack.
     stack: list[Node] = []
     for node in reversed(listed):
         if isinstance(node, Operation):
@@ -107,6 +110,7 @@ def tree_of(value: bytes) -> Node | None:
             stack[-count:] = [node._replace(operands=tuple(stack[-count:]))]
         else:
             stack.append(node)
+
     if len(stack) > 1:
         raise SqlError("22P03", "invalid tsquery: an operand lacks an operator")
     return stack[0] if stack else None
@@ -129,6 +133,8 @@ def tokens(text: str, operand: Callable[[str, int, bool], Node | None]) -> Itera
     match_operand, match_operator = re.compile(_OPERAND).match, re.compile(_OPERATOR).match
     place = depth = 0
     wants_operand = True
+
+    # Operands and binary operators alternate. `!` and `(` can precede an operand, and `)` can follow one.
     while place < len(text):
         character = text[place]
         end = place + 1
@@ -138,6 +144,7 @@ def tokens(text: str, operand: Callable[[str, int, bool], Node | None]) -> Itera
             depth += character == "("
             yield (NOT, 0) if character == "!" else character
         elif wants_operand and (found := match_operand(text, place)) and found[1] != "":
+            # The letters after the colon select weights, from D (bit 0) to A (bit 3). A star asks for a prefix match.
             flags = (found[3] or "").upper()
             weights = sum(1 << bit for bit, letter in enumerate("DCBA") if letter in flags)
             yield operand(unescaped(found[1], found[2]), weights, "*" in flags)
@@ -146,12 +153,15 @@ def tokens(text: str, operand: Callable[[str, int, bool], Node | None]) -> Itera
             depth -= 1
             yield character
         elif not wants_operand and (found := match_operator(text, place)):
+            # <-> means <1>. Six digits already exceed the largest distance, so no more are converted.
             distance = 1 if found[1] is None else checked_distance(int(found[1].lstrip("0")[:6] or 0))
             yield {"&": (AND, 0), "|": (OR, 0)}.get(character, (PHRASE, distance))
             end, wants_operand = found.end(), True
         else:
             raise syntax_error("tsquery", text)
         place = end
+
+    # An empty query is valid, but one that ends with an operator is not.
     if wants_operand and text.strip(SPACE):
         raise SqlError("42601", f'no operand in tsquery: "{text}"')
     if depth:
