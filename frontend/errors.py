@@ -113,6 +113,13 @@ def invalid_encoding(data: bytes, start: int) -> SqlError:
     As in PostgreSQL, the message shows at most as many bytes as the lead byte announces.
     """
     first = data[start]
-    announced = 2 if first & 0xE0 == 0xC0 else 3 if first & 0xF0 == 0xE0 else 4 if first & 0xF8 == 0xF0 else 1
+    if first & 0xE0 == 0xC0:
+        announced = 2
+    elif first & 0xF0 == 0xE0:
+        announced = 3
+    elif first & 0xF8 == 0xF0:
+        announced = 4
+    else:
+        announced = 1
     shown = " ".join(f"0x{byte:02x}" for byte in data[start : start + announced])
     return SqlError("22021", f'invalid byte sequence for encoding "UTF8": {shown}')

@@ -56,7 +56,11 @@ def memberships_of(catalog: Catalog, role: int, way: Way = "member") -> Iterator
 
 
 def _leads_on(membership: Membership, way: Way) -> bool:
-    return membership.inherit if way == "inherit" else membership.settable if way == "settable" else True
+    if way == "inherit":
+        return membership.inherit
+    if way == "settable":
+        return membership.settable
+    return True
 
 
 def roles_of(catalog: Catalog, role: int, way: Way = "member") -> frozenset[int]:

@@ -110,6 +110,8 @@ def builtin_rows(name: str) -> list[tuple[Any, ...]]:
 
     Array values are lists. This includes aclitem arrays, which the files store in text form.
     """
+    # A relation's columns can be divided between a base file and a rest file. If their numbers of rows differ, the rest
+    # file stands alone. Otherwise the rest file adds columns to the base file's rows, joined by the first column.
     base, rest = _load(name), _load(f"{name}_rest")
     main = rest if rest is not None and base is not None and len(rest.rows) != len(base.rows) else base or rest
     if main is None:
@@ -124,20 +126,23 @@ def builtin_rows(name: str) -> list[tuple[Any, ...]]:
         sources.update(rest.constants)
     sources.update(main.constants)
     main_columns = {column: place for place, column in enumerate(main.columns)}
-    getters: list[tuple[int, Any]] = []  # (0, index in the main file), (1, index in the rest file) or (2, constant)
+    getters: list[tuple[int, Any]] = []  # (source, index): 0 is the main file, 1 the rest file, 2 the constants
+    constants: list[Any] = []
     for column in relation.columns:
         if column.name in extra_columns:
             getters.append((1, extra_columns[column.name]))
         elif column.name in main_columns:
             getters.append((0, main_columns[column.name]))
         else:
-            getters.append((2, sources[column.name]))
+            getters.append((2, len(constants)))
+            constants.append(sources[column.name])
+
     acl_places = {place for place, column in enumerate(relation.columns) if column.type == 1034}
     namespace_places = {place for place, column in enumerate(relation.columns) if column.name.endswith("namespace")}
     rows: list[tuple[Any, ...]] = []
     for row in main.rows:
-        other = extra.get(row[0], [])
-        values = [row[at] if which == 0 else other[at] if which == 1 else at for which, at in getters]
+        found = row, extra.get(row[0], []), constants
+        values = [found[which][at] for which, at in getters]
         for place in acl_places:
             if isinstance(values[place], str):
                 values[place] = values[place].strip("{}").split(",")

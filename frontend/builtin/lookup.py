@@ -178,12 +178,22 @@ def proc_of(catalog: Catalog, routine: Routine, *, with_outputs: bool = False) -
     every = routine.parameters
     inputs = every if with_outputs else routine.inputs
     defaults = [written_text(parameter.default) for parameter in inputs if parameter.default is not None]
-    has_modes = not with_outputs and any(parameter.mode != "i" for parameter in every)
+    variadic_type = variadic_element(catalog, inputs[-1].type) if inputs and inputs[-1].mode == "v" else 0
+
+    # As in pg_proc, the lists of all types and modes are NULL if every parameter is a plain input, and the list of
+    # names is NULL if no parameter has one.
+    all_types = modes = names = None
+    if not with_outputs and any(parameter.mode != "i" for parameter in every):
+        all_types = tuple([parameter.type for parameter in every])
+        modes = tuple([parameter.mode for parameter in every])
+    if any(parameter.name for parameter in every):
+        names = tuple([parameter.name for parameter in every])
+
     return Proc(
         routine.oid,
         routine.name,
         routine.kind,
-        variadic_element(catalog, inputs[-1].type) if inputs and inputs[-1].mode == "v" else 0,
+        variadic_type,
         routine.is_strict,
         routine.returns_set,
         routine.volatility,
@@ -191,9 +201,9 @@ def proc_of(catalog: Catalog, routine: Routine, *, with_outputs: bool = False) -
         len(defaults),
         routine.type,
         tuple([parameter.type for parameter in inputs]),
-        tuple([parameter.type for parameter in every]) if has_modes else None,
-        tuple([parameter.mode for parameter in every]) if has_modes else None,
-        tuple([parameter.name for parameter in every]) if any(parameter.name for parameter in every) else None,
+        all_types,
+        modes,
+        names,
         routine.body,
         ", ".join(defaults) or None,
     )

@@ -117,7 +117,13 @@ class ColumnarPlan(Struct, eq=False):
         is_forced, expected = state.context.get_setting(ANALYTICS) == "always", self._expected(state, compiled)
         # A cursor must return its first rows before a later one fails.
         held: Batch | None = [] if expected >= LONG_SECONDS and state.cursor_view is None else None
-        patience = 0.0 if is_forced else HEAD_START_SECONDS if expected >= LONG_SECONDS else LONG_SECONDS
+        # The row executor works for `patience` seconds before the column files are considered.
+        if is_forced:
+            patience = 0.0
+        elif expected >= LONG_SECONDS:
+            patience = HEAD_START_SECONDS
+        else:
+            patience = LONG_SECONDS
         worked, has_returned, has_asked = 0.0, False, False
         found: Split | None = None
         rows = compiled.run(state)

@@ -416,6 +416,9 @@ class Usage:
         self.poll()
         current = self._hour()
         first = current - HOURS_KEPT + 1
+
+        # Other nodes' records come from the journal. This node's own may be newer or still unpublished, so its hours
+        # are merged in as placeholders, for which `_own_record` finds the newest version.
         own = [(hour, self._node_id, b"") for hour in sorted({*self._saved_hours(), *self._records, current})]
         for hour, found in groupby(merge(own, self._published(first)), key=itemgetter(0)):
             by_node = {node: data for _, node, data in found} if first <= hour <= current else {}
@@ -425,6 +428,9 @@ class Usage:
             records = [record for record in kept if record is not None]
             if not records and hour != current:
                 continue
+
+            # Work adds up over the nodes. The stored size is the same data for all of them, so the latest measurement
+            # counts, and only once the hour is over.
             rows: dict[Account, Totals] = {}
             for record in records:
                 for account, totals in record.rows.items():

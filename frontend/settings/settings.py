@@ -123,17 +123,26 @@ def _amount(value: str, definition: Definition) -> int:
 
 
 def _number(value: str, definition: Definition, *, has_octal: bool = True) -> float:
+    """Parse a number with an optional unit, and return it in the setting's own unit. Raise 22023 if it is invalid."""
     text = value.strip()
     found = _NUMBER.match(text)
     if found is None:
         raise _invalid(definition, value)
+
     number, suffix = found[0], text[found.end() :].strip()
     units = _UNITS.get(definition.unit, {})
     if suffix and suffix not in units:
         valid = '"us", "ms", "s", "min", "h", and "d"' if "ms" in units else '"B", "kB", "MB", "GB", and "TB"'
         raise _invalid(definition, value, f"Valid units for this parameter are {valid}." if units else None)
+
+    # PostgreSQL reads integers with `strtol`, for which 0x10 is hexadecimal and 010 is octal.
     bare = number.lstrip("+-").lower()
-    base = 16 if bare.startswith("0x") else 8 if has_octal and bare[0] == "0" and bare.isdigit() else 0
+    if bare.startswith("0x"):
+        base = 16
+    elif has_octal and bare[0] == "0" and bare.isdigit():
+        base = 8
+    else:
+        base = 0  # The number is decimal, and may have a fraction or an exponent.
     try:
         amount = float(int(number, base) if base else number) * (units[suffix] if suffix else 1)
     except (ValueError, OverflowError):

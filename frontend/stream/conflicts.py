@@ -79,9 +79,13 @@ def _row(conflict: Conflict, key: str | None, context: Context) -> tuple[Any, ..
     node, user, application = conflict.provenance
     winner_node, winner, winner_application = conflict.winner_provenance or NO_PROVENANCE
     is_known = bool(winner_node)
+    if lost is None:
+        kind = "schema"
+    else:
+        kind = "row" if lost.columns else "table"
     return (
         conflict.occurred_at,
-        "schema" if lost is None else "row" if lost.columns else "table",
+        kind,
         conflict.isolation,
         schema.name if isinstance(schema, Schema) else None,
         relation.name if relation is not None else None,

@@ -165,10 +165,13 @@ class JournalScan:
         before: RecordBoundary | None = None
         batch: list[LocatedRecord] = []
 
+        # The decoder looks ahead at these events, to fetch their before-images from storage nodes in batches.
         def upcoming() -> Iterator[Event]:
             events = (each.event for found in batch if found.last >= done for each in found.events())
             return takewhile(lambda event: event.position <= last, events)
 
+        # A log record holds consecutive events, or one part of a large event. Its `term` is the first position. Records
+        # can begin before the range, and `done` also skips the later parts of a large event.
         for found in self._records(first, None, batch):
             record, lsn = found.record, found.place.lsn - len(found.record.payload)
             position = record.term
@@ -179,11 +182,15 @@ class JournalScan:
                     if decoder is None:
                         decoder = self._decoder(decode_event_head(body).commit_ts - 1)
                         decoder.expect(upcoming)
+
+                    # Most events are ruled out by their bytes. A large one may reach a requested table in any part.
                     self._update_prefixes(decoder.relations)
                     concerns = self._concerns(body)
                     if record.kind != KIND_EVENTS and not concerns:
                         concerns = yield from self._concerns_later(position, before)
                     if concerns:
+                        # A small event is decoded in one step. Any other is read again from the record before it, and
+                        # decoded in parts.
                         event = decode_event(body, b"", own)
                         part = None
                         if not event.more and len(event.writes) <= WRITES_MAX:

@@ -230,14 +230,24 @@ class _Transactions:
         *,
         is_begun: bool = False,
     ) -> Sequence[Line]:
+        # A part without content gets no line, unless it ends a large transaction that the consumer has seen begin.
         is_large = part.more or part.number > 0
         self._is_open = is_begun or (self._is_open and part.number > 0)
         has_any = bool(changes or messages or definitions)
         if not has_any and (part.more or not is_large or not self._is_open):
             return ()
         self._is_open = part.more
-        lsn = part.commit_lsn if not part.more else part.changes[-1].lsn if part.changes else part.lsn + 1
+
+        # Only the last part may carry the commit's LSN, because a consumer that resumes there skips the whole
+        # transaction.
+        if not part.more:
+            lsn = part.commit_lsn
+        elif part.changes:
+            lsn = part.changes[-1].lsn
+        else:
+            lsn = part.lsn + 1
         cursor = str(Cursor(lsn))
+
         head: dict[str, Any] = {
             "cursor": cursor,
             "position": part.position,
@@ -256,6 +266,8 @@ class _Transactions:
             head["messages"] = [{"prefix": each.prefix, "content": _readable(each.content)} for each in messages]
         if definitions:
             head["tables"] = [_defined(definition) for definition in definitions]
+
+        # The changes are encoded already, so they are spliced in before the head's closing brace.
         encoded = b",".join([_plain_change(change, self._encoders, part.output_catalog) for change in changes])
         return (Line(cursor, b'%b,"changes":[%b]}' % (_encode(head)[:-1], encoded)),)
 

@@ -111,7 +111,12 @@ def value_converter(type_oid: int, mapping: Mapping, catalog: Catalog) -> Conver
         return None
     if type_oid in (oids.JSON, oids.JSONB):
         return _json if mapping is Mapping.PLAIN else str
-    own = (_PLAIN if mapping is Mapping.PLAIN else _DSQL if mapping is Mapping.DSQL else _DEBEZIUM).get(type_oid)
+    if mapping is Mapping.PLAIN:
+        own = _PLAIN.get(type_oid)
+    elif mapping is Mapping.DSQL:
+        own = _DSQL.get(type_oid)
+    else:
+        own = _DEBEZIUM.get(type_oid)
     if own is not None:
         return own
     if is_array(type_oid):
@@ -123,7 +128,13 @@ def value_converter(type_oid: int, mapping: Mapping, catalog: Catalog) -> Conver
 
 def _list_converter(element: Converter) -> Converter:
     def convert(value: Any) -> Any:
-        return [None if item is None else convert(item) if isinstance(item, list) else element(item) for item in value]
+        items = []
+        for item in value:
+            if isinstance(item, list):
+                items.append(convert(item))
+            else:
+                items.append(None if item is None else element(item))
+        return items
 
     return convert
 
@@ -139,7 +150,9 @@ def _json(value: str) -> msgspec.Raw:
 def _float8(value: float) -> float | str:
     if math.isfinite(value):
         return value
-    return "NaN" if math.isnan(value) else "Infinity" if value > 0 else "-Infinity"
+    if math.isnan(value):
+        return "NaN"
+    return "Infinity" if value > 0 else "-Infinity"
 
 
 def _float4_converter(text: Converter) -> Converter:

@@ -44,9 +44,12 @@ def output_of(options: Sequence[Option], slot: str) -> OutputOptions:
 
 
 def _read(options: Sequence[Option]) -> OutputOptions:
+    """Read the options of START_REPLICATION, with the checks and messages of PostgreSQL's pgoutput."""
     version, publications = 0, list[str]()
     flags = {"binary": False, "messages": False, "two_phase": False}
     streaming = "off"
+
+    # A Boolean option without a value is true. The errors come in the order of the options.
     names = [name for name, _ in options]
     for place, (name, value) in enumerate(options):
         if name in names[:place]:
@@ -68,6 +71,8 @@ def _read(options: Sequence[Option]) -> OutputOptions:
                 raise SqlError("22023", f'unrecognized origin value: "{value or ""}"')
         else:
             raise SqlError("XX000", f"unrecognized pgoutput option: {name}")
+
+    # These checks come last, because the version may follow the options that depend on it.
     _check_version(version)
     if not publications:
         raise SqlError("22023", "publication_names parameter missing")

@@ -336,12 +336,13 @@ class PgOutput:
         root.written_in, root.checked_in = relation.written_in, relation.checked_in
         convert = row_converter(relation.table, table) or list
 
+        def row_of_root(row: Row | None) -> Row | None:
+            if row is None:
+                return None
+            return PartialRow(convert(row)) if type(row) is PartialRow else convert(row)
+
         def to_root(change: Change) -> Change:
-            before, after = [
-                None if row is None else PartialRow(convert(row)) if type(row) is PartialRow else convert(row)
-                for row in (change.before, change.after)
-            ]
-            return change._replace(relation=root, before=before, after=after)
+            return change._replace(relation=root, before=row_of_root(change.before), after=row_of_root(change.after))
 
         encoding = self._encodings.get(root) or self._prepare_table(root, chosen, part)
         encoding = self._encodings[relation] = encoding._replace(to_root=to_root)
@@ -350,6 +351,9 @@ class PgOutput:
     def _change(self, change: Change, table: PublishedTable, encode: TupleEncoder) -> bytes:
         """Encode a change that may be filtered out or that includes the old row. Return b"" if it is filtered out."""
         _, operation, relation, before, after, _ = change
+
+        # The publications must include the operation, and its row filter must accept the row. As in PostgreSQL, an
+        # update that moves a row into the filter is an insert for the consumer, and one that moves it out is a delete.
         if operation == UPDATE and table.update_filter is not None:
             is_in = table.update_filter(after or ())
             if before is not None and table.update_filter(before) != is_in:
@@ -366,6 +370,9 @@ class PgOutput:
                 return b""
         elif not table.updates:
             return b""
+
+        # A delete needs the old row to identify it. An update sends the old row only if the identity is the whole row,
+        # or has changed.
         oid = relation.oid
         if operation == INSERT:
             return _CHANGE(b"I", oid, b"N") + encode(after or ())

@@ -100,16 +100,21 @@ class Publications:
         return Publications(catalog, [*names, *filter(catalog.publication, other_names)], self._require_functions)
 
     def _combined(self, table: Table) -> PublishedTable | None:
+        """Return how a table is published, or None if it is not. Raise 0A000 if its column lists differ."""
+        # A partition may be published under the name of an ancestor. The highest one wins, and only the publications
+        # that use it contribute their operations, columns and filters.
         paths = [(publication, published_as(self.catalog, publication, table)) for publication in self._publications]
         longest = max([path for _, path in paths], key=len, default=[])
         if not longest:
             return None
         table = longest[-1]
         publishing = [(each, entry_of(each, table)) for each, path in paths if len(path) == len(longest)]
+
         lists = {published_columns(table, entry) for _, entry in publishing}
         if len(lists) > 1:
             name = f"{self.catalog.objects[table.schema].name}.{table.name}"
             raise SqlError("0A000", f'cannot use different column lists for table "{name}" in different publications')
+
         combined = partial(self._filter, table, publishing)
         return PublishedTable(
             table=table,

@@ -103,11 +103,16 @@ class StreamedRelation:
         self.ancestors = _ancestor_names(table, catalog)
         self.prefix = keys.prefix(table.storage, 0)
         self.columns: tuple[Column, ...] = tuple([column for column in table.columns if not column.dropped])
+
+        # Without a usable key, a consumer finds the old row by all its columns.
         indexes = catalog.indexes_of(table)
         self.key_prefix = keys.prefix(table.storage, next((index.index_id for index in indexes if index.primary), 0))
         identity = identity_columns(table, indexes)
         self.is_full = not identity
         self.identity = identity or tuple([column.number for column in self.columns])
+
+        # The decoder must notice when one row takes over another's unique value. It can compare keys on plain
+        # columns. With an expression or an exclusion constraint, it has to assume that this may have happened.
         secondary = [index for index in indexes if (index.unique or index.operators) and not index.holds_rows]
         plain = [index.key for index in secondary if not index.operators and all(part.number for part in index.key)]
         self.unique_parts = tuple(plain)
@@ -116,6 +121,7 @@ class StreamedRelation:
         self.moves_silently = self.has_unique_expression or any(
             index.predicate is not None or not index.immediate for index in secondary
         )
+
         self.decode = table_decoder(table.columns)
         self._limit = RowLimit(table)
         self.extra_bytes = sum([len(column.name) + len(column.missing or b"") for column in table.columns])

@@ -270,7 +270,12 @@ class Slots:
         if after == before:
             done(Verdict(Outcome.COMMITTED))
             return
-        kind = WriteKind.DELETE if after is None else WriteKind.INSERT if before is None else WriteKind.KEY_UPDATE
+        if after is None:
+            kind = WriteKind.DELETE
+        elif before is None:
+            kind = WriteKind.INSERT
+        else:
+            kind = WriteKind.KEY_UPDATE
         write = (slot_key(name), b"" if after is None else encode_slot(after), int(kind))
         proposal = Proposal(
             self._node.next_transaction_id(), snapshot, [write, *also], reads=[guard_key(name)], provenance=provenance

@@ -232,7 +232,12 @@ class CrossRegionLocks(LockTable):
         if strength & SKIPS and key in self._locked:
             return False
         self._become_remote()
-        choices_max = 0 if self._transaction.results_sent else 1 if self._transaction.stays_in_node else CHOICES_MAX
+        if self._transaction.results_sent:
+            choices_max = 0  # A choice restarts the statement, and sent rows cannot be recalled.
+        elif self._transaction.stays_in_node:
+            choices_max = 1  # Each restart repeats all the work of its routines.
+        else:
+            choices_max = CHOICES_MAX
         may_choose = strength & SKIPS and self._leases.is_manager_distant and self._choices_count < choices_max
         if may_choose and key not in self._granted and scope_of(key) in self._leases.contended:
             self._candidates = self._candidates or []
@@ -410,6 +415,9 @@ class CrossRegionLocks(LockTable):
     def _ask(self, requests: list[Request]) -> int:
         """Have the manager grant the requests that need it. Return the number of requests before the first refusal."""
         has_recalled, writes = self._recall_for(requests), self._transaction.writes
+
+        # Only the locks that the manager has not granted yet are asked for. For one that it has, it only needs to learn
+        # that the key has been written since, which takes no answer.
         places, asked, written = [], [], []
         for place, (key, request) in enumerate(requests):
             if not self._needs_manager(key, request):
@@ -425,6 +433,9 @@ class CrossRegionLocks(LockTable):
                 written.append(key)
         if written:
             self._send_holds(written)
+
+        # A new recall needs an answer even without a request, because the other regions must first hand in their locks.
+        # The manager counts within `asked`, and `places` translates that back.
         count = self._await_answer(TAKE, asked) if asked or has_recalled else 0
         self._refused = asked[count][0] if count < len(asked) else None
         return places[count] if count < len(asked) else len(requests)

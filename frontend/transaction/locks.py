@@ -589,12 +589,18 @@ def lock_new_keys(lock_manager: LockTable, transaction: LockOwner, entries: dict
     """Lock a batch of new keys. Beyond `LOCKS_MAX` writes, only check that no other transaction has locked them."""
     keys = keys_needing_locks(entries)
     lock_manager = lock_manager.for_new_keys(keys)
+
+    # Another node grants the row locks of a leased table. A few keys are requested from it one by one. For more, it is
+    # cheaper to end the lease, which a probe of the table's storage ID does.
     while (leased := lock_manager.leased_rows) and (key := next((one for one in keys if one.startswith(leased)), b"")):
         if len(keys) <= _FEW_KEYS and len(transaction.writes) < LOCKS_MAX:
             for key in keys:
                 lock_manager.require(key, transaction, UPDATE)
             return
         lock_manager.probe(key[:RELATION_BYTES], transaction, UPDATE)
+
+    # A remote table cannot be inspected, so each key needs a request. In a local one, usually no other transaction
+    # holds or awaits any of the keys, and they are all taken in one step.
     if lock_manager.is_remote:
         if len(transaction.writes) >= LOCKS_MAX:
             for key in keys:
@@ -605,5 +611,6 @@ def lock_new_keys(lock_manager: LockTable, transaction: LockOwner, entries: dict
             transaction.locked_keys.extend(keys)
             lock_manager.held.update(dict.fromkeys(keys, transaction))
         return
+
     for key in keys:
         lock_manager.require(key, transaction, UPDATE)

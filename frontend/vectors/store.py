@@ -331,12 +331,16 @@ class VectorStore(CacheProcess[messages.Request, messages.Reply]):
         """Collect the row keys of a large event until its last part. A gateway gets no values, and perhaps no keys."""
         counted = tally_of_summary([write for write in event.writes if len(write[0]) == RELATION_BYTES])
         for low, indexes in self._by_prefix.items():
+            # None means that the keys are incomplete: the event only counts the table's writes, or has too many.
             known = self._large_keys.setdefault(low, set())
             if known is not None:
                 known.update([key for key, _, _ in event.writes if key.startswith(low)])
                 is_counted = any(key[:RELATION_BYTES] == low[:RELATION_BYTES] for key in counted)
                 if is_counted or len(known) > LARGE_KEYS_MAX:
                     known = self._large_keys[low] = None
+
+            # The writes become visible with the last part. Without all their keys, the indexes can only be marked
+            # stale.
             if event.more:
                 continue
             if known is None:

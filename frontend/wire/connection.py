@@ -441,7 +441,9 @@ class PostgresConnection(asyncio.Protocol):
         if self._channel is not None:
             data = self._decrypt(data)
             if not data:
-                return
+                return  # TLS has no complete record of application data yet.
+
+        # The usual packet of a driver is one batch from Bind to Sync. An idle connection runs it without buffering.
         if (
             data[0] == _B
             and not self._blocked
@@ -450,17 +452,22 @@ class PostgresConnection(asyncio.Protocol):
             and self._run_extended_batch(data)
         ):
             return
+
         self._write_batcher.touch()
         if self._buffered or self._blocked & STOPS:
             self._chunks.append(data)
             self._buffered += len(data)
             if self._blocked & STOPS:
+                # Nothing can be dispatched now, so the buffer must be bounded. A paused transport does not notice that
+                # the client has gone, so the socket is polled for that.
                 if self._buffered > self._limits.pipeline_bytes_max and not self._reading_paused:
                     self._reading_paused = True
                     self._transport.pause_reading()
                     self.flush()
                     self._disconnects.poll_while(lambda: self._reading_paused and not self._blocked & CLOSED)
                 return
+            # The chunks of an incomplete message are joined only once, when it is complete. Long ones count toward a
+            # memory limit for all connections.
             if self._buffered < self._needed:
                 if self._buffered > LONG_BYTES and self._incomplete is not None:
                     self._incomplete.grow(self, self._buffered)
@@ -469,6 +476,8 @@ class PostgresConnection(asyncio.Protocol):
         else:
             self._buffer = data
         self._dispatch()
+
+        # The only active connection writes immediately. With several, the writes are batched.
         if self._output and (self._command != EXTENDED or not self._can_wait_for_sync()):
             if self._write_batcher.only is self:
                 self.flush()
@@ -833,17 +842,22 @@ class PostgresConnection(asyncio.Protocol):
         session = cast(Session, self.session)
         try:
             if self._mode == TRANSLATING:
-                self._command = QUERY if kind in (_Q, _F) else SYNC if kind == _S else EXTENDED
+                # The message is converted from the client's encoding, or rewritten, and then handled as usual.
+                if kind in (_Q, _F):
+                    self._command = QUERY
+                else:
+                    self._command = SYNC if kind == _S else EXTENDED
                 self._raise_barrier_error()
                 if not handle_translated(session, self._recoder, self._rewrite, kind, body):
                     self._dispatch_rare(kind, body)
             elif self._mode == SKIPPING:
+                # After an error in the extended protocol, all messages up to the next Sync are discarded.
                 if kind == _S:
                     self._mode = self._usual_mode
                     self._command = SYNC
                     messages.parse_empty(body)
                     session.sync()
-            elif kind == _d:
+            elif kind == _d:  # The remaining mode is COPYING_IN, which CopyDone or CopyFail ends.
                 session.copy_data(body)
             elif kind == _c:
                 self._mode = self._usual_mode
@@ -853,6 +867,7 @@ class PostgresConnection(asyncio.Protocol):
                 self._mode = self._usual_mode
                 session.copy_fail(messages.parse_string(body))
             elif kind not in (_H, _S):
+                # Flush and Sync are ignored, because clients may send them before they know that a COPY has begun.
                 raise messages.protocol_violation(f"unexpected message type 0x{kind:02X} during COPY from stdin")
         except (Exception, Interrupted) as error:
             self._fail(error)

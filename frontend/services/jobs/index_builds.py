@@ -307,7 +307,9 @@ class IndexBuilds:
         if job.is_rewrite:  # Its statement reports that.
             return False
         catalog = self._node.view.catalogs.of(job.database)
-        found = None if catalog is None else catalog.objects.get(job.table if job.constraint else job.index)
+        if catalog is None:
+            return True
+        found = catalog.objects.get(job.table if job.constraint else job.index)
         if isinstance(found, Table):
             return all(each.oid != job.constraint for each in found.constraints)
         return found is None

@@ -469,9 +469,15 @@ class PlanService:
                 _require_no_effects(bound, is_rollback_only=context.tries_changes)
         for notice in bound.notices:
             context.notice("00000", notice)
+
+        # As in PostgreSQL, a statement without privileges can be prepared, and fails only when it runs. It therefore
+        # gets a plan that raises the error.
         refused = denial_message(principal, bound.required_privileges, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
+
+        # An older catalog needs a further check. A conflict with later DDL (40001) is raised directly, because it
+        # belongs to this transaction's snapshot and a retry can succeed.
         if snapshot and (error := history_denial(principal, bound.required_privileges, bound.functions, snapshot)):
             if error.sqlstate == "40001":
                 if snapshot.is_in_routine:
@@ -479,11 +485,16 @@ class PlanService:
                 raise error
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, error.sqlstate, error.hint)
             return PlannedStatement(bound, refusing, error.message)
+
+        # PostgreSQL reports an unpopulated materialized view at execution too.
         for one in bound.required_privileges:
             if isinstance(one.relation, MaterializedView) and not one.relation.populated:
                 reason = f'materialized view "{one.relation.name}" has not been populated'
                 hint = "Use the REFRESH MATERIALIZED VIEW command."
                 return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), reason, "55000", hint))
+
+        # The column files are an alternative that each execution decides on. An inline plan is too short to gain from
+        # them.
         planned = plan_statement(bound, catalog, self.statistics, is_remote=self.view.store.is_remote)
         if self.columns.files is not None and not planned.compiled.inline and may_use_columns(bound):
             planned.columnar = ColumnarPlan(bound, catalog.dependencies, self.columns, self.statistics)

@@ -202,15 +202,17 @@ class WarmUp:
         self.finished.set()
 
     def _plan(self, entry: _Entry) -> None:
+        """Put the plan of one saved statement into the cache, unless it cannot be planned here any more."""
         planner, (environment, text, types) = self._planner, entry.statement
         if (catalog := planner.view.catalogs.of(environment.database)) is None:
-            return
+            return  # The database has been dropped.
+
         try:
             context: Any = _Context(planner, catalog, environment)
-            if types is None:
+            if types is None:  # The text is the shape of a simple query, without its literals.
                 planned = planner.plan_shape(context, text)
             elif not all(planner.is_type(context, oid) for oid in {*types} - {0}):
-                return
+                return  # A parameter's type has been dropped.
             elif (lists := find_lists(text)) and (found := plan_lists(planner, context, lists, types)):
                 planned = found[0]
                 planned.source = text, types
@@ -218,12 +220,15 @@ class WarmUp:
                 nodes = [each.statement for each in planner.parse(text)]
                 is_plannable = len(nodes) == 1 and isinstance(nodes[0], PLANNABLE)
                 planned = planner.plan(context, nodes[0], text, types) if is_plannable else None
+
+            # A plan with variants chooses one by the outcomes of its probes. Those that were in use are compiled too.
             if planned is not None:
                 self._made.add(planned)
                 for path in entry.paths if planned.variants else ():
                     assert planned.variants is not None
                     planned.variants.prepare(path, catalog)
         except (SqlError, ValueTooLarge, RecursionError, waiting.ReadFailed, _NeedsSession) as error:
+            # A client that sends the statement will get the error, or has the session that planning needs.
             logger.debug("a recent statement was left to its first client: %s", type(error).__name__)
 
 

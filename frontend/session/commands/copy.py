@@ -860,34 +860,47 @@ def _encoder_of(
     Args:
         as_stored: If given, the rows are bytes in the stored encoding of this table.
     """
-    context = client.context
     if copy_format == "binary":
-        outputs = [_field_output(client, column, recoder) for column in columns]
+        return _binary_encoder_of(client, columns, encoder, recoder)
 
-        def encode_binary(rows: Iterator[Any], bytes_max: int) -> bytes:
-            fields = (
-                [None if value is None else output(value) for output, value in zip(outputs, row, strict=True)]
-                for row in rows
-            )
-            encoded: bytes = encoder.rows(fields, bytes_max)
-            return encoded
-
-        return encode_binary
-    writers = [column_writer(column.type, context) for column in columns]
+    writers = [column_writer(column.type, client.context) for column in columns]
     plain = [column.type in ALWAYS_PLAIN for column in columns]
     decode = None if as_stored is None else columns_decoder(as_stored[0].columns, as_stored[1], (oids.NUMERIC,))
 
     def encode(rows: Iterator[Any], bytes_max: int) -> bytes:
         pieces: list[bytes] = []
         while bytes_max > 0 and (some := list(islice(rows, COPY_TO_BATCH_ROWS))):
+            # A batch is converted by columns, which costs one call for each column instead of one for each value.
             turned = zip(*some, strict=True) if decode is None else decode(some)
             texts = [write(values) for write, values in zip(writers, turned, strict=True)]
+
+            # A character that becomes ASCII in the client's encoding may become a delimiter or a backslash, so it is
+            # converted before the fields are escaped.
             if recoder is not None and recoder.to_ascii:
                 texts = [[text and text.translate(recoder.to_ascii) for text in column] for column in texts]
+
+            # Without any column, only the rows tell how many empty lines to send.
             encoded = encoder.columns_of(texts, plain) if texts else encoder.rows(some)
             pieces.append(encoded if recoder is None else copy_data_to_client(recoder, encoded))
             bytes_max -= len(encoded)
         return b"".join(pieces)
+
+    return encode
+
+
+def _binary_encoder_of(
+    client: Client, columns: Sequence[Column], encoder: Any, recoder: Recoder | None
+) -> Callable[[Iterator[Any], int], bytes]:
+    """Return the result of `_encoder_of` for the binary format, which is encoded row by row."""
+    outputs = [_field_output(client, column, recoder) for column in columns]
+
+    def encode(rows: Iterator[Any], bytes_max: int) -> bytes:
+        fields = (
+            [None if value is None else output(value) for output, value in zip(outputs, row, strict=True)]
+            for row in rows
+        )
+        encoded: bytes = encoder.rows(fields, bytes_max)
+        return encoded
 
     return encode
 

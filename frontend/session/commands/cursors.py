@@ -180,6 +180,9 @@ def _jump_forward(portal: Portal, direction: str, count: int | None) -> Generato
 def forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]:
     """Fetch the next `count` rows. None fetches all remaining rows, and 0 re-fetches the current row."""
     kept = portal.kept
+
+    # A cursor that cannot scroll is not able to return its current row again. It may still have kept rows, from which
+    # it then reads instead of from the plan.
     if kept is None or not portal.scroll:
         if count == 0:
             if portal.place > 0 and not portal.at_end:
@@ -193,6 +196,9 @@ def forward(portal: Portal, count: int | None) -> Generator[Signal, None, Rows]:
         portal.place += count_of(rows)
         portal.at_end = count is None or count_of(rows) < count
         return rows
+
+    # A scrollable cursor keeps every row. One that runs off the end stands after the last row, so that a backward fetch
+    # returns that row first.
     if count == 0:
         return kept.between(portal.place - 1, portal.place) if portal.place else []
     wanted = 0 if count is None else portal.place + count

@@ -198,6 +198,28 @@ DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(EXECUTORS)
 def _names_changed_object(statement: ast.Statement, context: Context, snapshot: Catalog) -> bool:
     """Check whether a name in the statement may mean something else in the current catalog, or a changed object."""
     newest, path = context.authority, split_identifiers(context.get_setting("search_path") or "") or ()
+    words = _strings_in(statement)
+    schemas_reached = {*words, *path, *context.search_path, context.current_user}
+
+    # The statement is not bound, so any string in it counts as a name. Comparing the catalogs in both directions finds
+    # the objects that were created as well as those that were dropped or changed.
+    for catalog, other in ((snapshot, newest), (newest, snapshot)):
+        for oid, item in catalog.objects.items():
+            if (counterpart := other.objects.get(oid)) is item or counterpart == item:
+                continue
+            # A changed schema can change what any name in it, or after it in the search path, refers to.
+            if isinstance(item, Schema) and item.name in schemas_reached:
+                return True
+            # A statement that names a table also reaches its partitions and children.
+            for each in (item, *all_parents(catalog, item).values()) if isinstance(item, Table) else (item,):
+                schema = catalog.objects.get(getattr(each, "schema", 0))
+                if each.name in words and (not isinstance(schema, Schema) or schema.name in schemas_reached):
+                    return True
+    return False
+
+
+def _strings_in(statement: ast.Statement) -> set[str]:
+    """Return all strings in the syntax tree of a statement, including the parts of dotted names."""
     values = [getattr(node, name) for node in nodes(statement) for name in node.__struct_fields__]
     words = set()
     while values:
@@ -205,18 +227,7 @@ def _names_changed_object(statement: ast.Statement, context: Context, snapshot: 
             words.add(value)
         elif isinstance(value, list | tuple):
             values += value
-    schemas_reached = {*words, *path, *context.search_path, context.current_user}
-    for catalog, other in ((snapshot, newest), (newest, snapshot)):
-        for oid, item in catalog.objects.items():
-            if (counterpart := other.objects.get(oid)) is item or counterpart == item:
-                continue
-            if isinstance(item, Schema) and item.name in schemas_reached:
-                return True
-            for each in (item, *all_parents(catalog, item).values()) if isinstance(item, Table) else (item,):
-                schema = catalog.objects.get(getattr(each, "schema", 0))
-                if each.name in words and (not isinstance(schema, Schema) or schema.name in schemas_reached):
-                    return True
-    return False
+    return words
 
 
 def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Steps:

@@ -72,6 +72,7 @@ def explain_statement(
 def _explain(
     client: Client, statement: ast.Statement, options: Options, arguments: Arguments
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
+    """Plan a statement, run it if the options include ANALYZE, and return the rows of EXPLAIN's result."""
     started, reading = perf_counter(), client.meter.reading()
     if options.generic_plan:
         planned = client.services.planner.plan_node(client.context, statement, arguments.types, runs=options.analyze)
@@ -79,12 +80,18 @@ def _explain(
         planned = client.services.planner.plan_inner(client.context, statement, arguments, runs=options.analyze)
     planning = perf_counter() - started
     planned.check_privileges()
+
+    # Show the plan that these arguments would get: its variant, and then perhaps its form for the column files.
+    # GENERIC_PLAN has no arguments, and ANALYZE finds out about the column files by running.
     compiled = planned.compiled
     if planned.choose is not None and not options.generic_plan:
         compiled = planned.choose(client.runner.execution(arguments.values))
     by_rows = compiled.statement.plan
     if planned.columnar is not None and not options.generic_plan and not options.analyze:
         compiled = planned.columnar.preview(client.runner.execution(arguments.values), compiled)
+
+    # ANALYZE runs an instrumented version and discards its rows. The transaction may have written before, so the
+    # statement's writes are a difference.
     state: ExecutionState | None = None
     started = perf_counter()
     written, waits = (0, 0), [0]
@@ -99,6 +106,7 @@ def _explain(
         compiled = finished[0]
         written = len(transaction.writes) - written[0], transaction.buffer.bytes - written[1]
     execution, used = perf_counter() - started, client.meter.since(reading)
+
     described = PlanDescriber(
         compiled,
         client.block.catalog,
@@ -107,6 +115,8 @@ def _explain(
         is_verbose=options.verbose,
         state=state,
     ).root
+
+    # The sections are added in PostgreSQL's order. WAL stands for the writes that the journal will get.
     if options.wal:
         described["WAL Records"], described["WAL Bytes"] = written
     document: dict[str, Any] = {"Plan": described}
@@ -119,19 +129,27 @@ def _explain(
         document["Triggers"] = []
         if options.summary:
             document["Execution Time"] = round(execution * 1000, 3)
-            if client.view.store.is_remote:
-                document["Storage Round Trips"] = waits[0]
-            if client.meter.region_waits is not None and not client.services.options.profile.is_strict:
-                confirm_locks(client.block.current())
-                seconds = zip(CAUSES, client.meter.region_waits.current, strict=True)
-                document["Region Waits"] = {cause: round(each * 1000, 3) for cause, each in seconds}
+            document |= _remote_waits(client, waits[0])
     if options.verbose and (options.analyze or options.costs):
         work = used if options.analyze else _estimate_work(client, by_rows, used[0])
         document[dpu.ESTIMATE_KEY] = dpu.estimate(*work, is_multi_region=client.services.usage.is_multi_region())
+
     write = FORMATS.get(options.format)
     if write is not None:
         return [(write({**document, "Plan": structured_node(described, options)}),)]
     return [(line,) for line in render(document, options)]
+
+
+def _remote_waits(client: Client, round_trips_count: int) -> dict[str, Any]:
+    """Return the summary entries about waits for storage nodes and other regions, where the cluster has such."""
+    entries: dict[str, Any] = {}
+    if client.view.store.is_remote:
+        entries["Storage Round Trips"] = round_trips_count
+    if client.meter.region_waits is not None and not client.services.options.profile.is_strict:
+        confirm_locks(client.block.current())  # Otherwise this wait would come after the report.
+        seconds = zip(CAUSES, client.meter.region_waits.current, strict=True)
+        entries["Region Waits"] = {cause: round(each * 1000, 3) for cause, each in seconds}
+    return entries
 
 
 def _steps(planned: PlannedStatement, state: ExecutionState, plans: list[CompiledPlan]) -> Generator[Any, None, None]:

@@ -656,6 +656,7 @@ class SessionRoutines:
             self._block.advance_nested(self.depth)
 
     def _execute(self, query: Query | LiftedQuery, values: Values) -> Result:
+        """Run one query or DML statement of a routine's body. Hot path."""
         if query.is_lifted is True:
             planned, values = self._plan_lifted(query, values)
         else:
@@ -664,6 +665,9 @@ class SessionRoutines:
         writes = planned.bound.writes
         if writes and self._is_read_only:
             raise _not_volatile(planned)
+
+        # Normally the routine is part of a running statement. Otherwise a message handler has called it, for example
+        # for a domain's CHECK at Bind. There it may only read, and anything that could wait must be retried in a task.
         if self.tasks.is_attempting or self.tasks.is_running_here:
             state = self._runner.start(planned, values)
         elif writes or planned.uses_sequences:
@@ -673,12 +677,19 @@ class SessionRoutines:
         else:
             state = ExecutionState(self._block.transaction or self._block.reader(), values, self.context)
         transaction = state.transaction
+
+        # All queries of a STABLE or IMMUTABLE routine see the data as it was at the first. DDL may have added indexes
+        # since then, which the plan must not use.
         if self._is_read_only:
             state.cursor_view = self._view = self._view or transaction.view()
             if self._block.draft is not None or self._cursor_catalogs:
                 arguments = Arguments(values, (), query.binder_variables(values))
                 planned = self.plan_for_view(planned, query.node, arguments)
+
         self._effects_count += writes
+
+        # The caller fetches rows on demand. That is visible only if the query has side effects, so such a query becomes
+        # a cursor if it can, and any other runs to completion.
         if (rows_max := query.rows_max) <= ON_DEMAND:
             has_effects = planned.is_stepwise and (writes or planned.bound.volatile)
             if has_effects and (self.tasks.is_attempting or self.tasks.is_running_here):
@@ -686,10 +697,12 @@ class SessionRoutines:
             if planned.has_early_effects:
                 warn_of_early_effects(self.context, "a query in a routine")
             rows_max = ALL
+
         rows, count = self._rows_of(planned, state, rows_max)
+        # The routine's next statement must not act on writes whose locks may still be refused.
         if writes and transaction.has_remote_locks:
             confirm_locks(transaction)
-        self.context.known_scope = 0
+        self.context.known_scope = 0  # The statement may have changed the role or the search path.
         return Result(rows, count if planned.tag == "SELECT" else state.processed, planned.record)
 
     def view_for_cursor(self, planned: PlannedStatement) -> Reader | None:

@@ -483,14 +483,21 @@ class Session(Client):
         """Handle a Query message (simple query protocol)."""
         if self.timer is not None:
             self.timer.begin()
+
+        # As in PostgreSQL, a simple query destroys the unnamed statement and the unnamed portal.
         self._prepared.pop("", None)
         if self.portals.by_name:
             self.portals.close("")
         self.current_sql = sql
+
+        # Even scanning a very long text would delay other sessions, so it is left to a task that can be offloaded.
         if len(sql) > TEXT_HERE_MAX and self.workers.enabled:
             self.state_changed_us = postgres_now()
             self.tasks.start(simple_query.run_large(self, sql))
             return
+
+        # A query that differs from an earlier one only in its literals has a cached plan. If that is inline, it runs
+        # here without a task, unless the transaction has failed, the schema has changed, or the role must be throttled.
         planner, meter, began = self.services.planner, self.meter, perf_counter()
         key, literals = fingerprint(sql) if len(sql) > _CONTROL_CHARACTERS_MAX else ("", None)
         if literals is not None and (lifted := planner.cached_lifted(self.context, key, literals)) is not None:
@@ -505,6 +512,7 @@ class Session(Client):
                     if self._query_inline(lifted, literals, sql, began):
                         return
                 except BaseException as end:
+                    # A statement that must wait, or has been offloaded, goes on as a task. Errors are re-raised.
                     meter.seconds += perf_counter() - began
                     self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
                     return
@@ -513,6 +521,9 @@ class Session(Client):
             self.tasks.start(simple_query.run_planned(self, sql))
             return
         meter.seconds += perf_counter() - began
+
+        # The common forms of BEGIN, COMMIT and ROLLBACK need no task either. An empty reply means that the commit will
+        # send it. Everything else is parsed and planned in a task.
         if (node := planner.cached_control(sql)) is not None:
             reply = transactions.run_fast_path(self, node)
             if reply is not None:
@@ -769,6 +780,9 @@ class Session(Client):
         found = self.portals.find(portal)
         planned = found.planned
         prepared = found.prepared
+
+        # An inline plan runs here without a task, if this is the portal's first Execute and it asks for all rows. The
+        # plan from Bind must still be valid, and the role must not be due for throttling.
         if (
             planned is not None
             and planned.compiled.inline
@@ -782,12 +796,17 @@ class Session(Client):
                 raise in_failed_transaction()
             self.current_sql = prepared.sql if prepared is not None else ""
             statement = (planned, found.formats, False, b"", prepared)
+            # A write that begins an implicit transaction can be repeated if its commit conflicts.
             self.replies.repeat = statement if self.block.transaction is None and planned.writes else None
             try:
                 self._execute_inline(found, planned)
             except BaseException as end:
+                # A statement that must wait, or has been offloaded, goes on as a task. Errors are re-raised.
                 self._continue_as_task(statement, end, commits=False)
             return
+
+        # The common forms of BEGIN, COMMIT and ROLLBACK need no task either. An empty reply means that the commit will
+        # send it.
         node = prepared.node if prepared is not None else None
         self.current_sql = prepared.sql if prepared is not None else found.sql
         if isinstance(node, ast.Transaction):

@@ -397,6 +397,7 @@ def _argument(
     context: SessionContext, clause: ast.AsOf, parameters: Mapping[int, Any], types: Mapping[int, int]
 ) -> tuple[Any, int]:
     """Evaluate the clause's argument, and return its value and type OID."""
+    # A string or a plain parameter needs no plan.
     argument = clause.argument
     if isinstance(argument, ast.Constant) and argument.kind == "string":
         return argument.value, oids.UNKNOWN
@@ -406,12 +407,16 @@ def _argument(
             raise SqlError("42P02", f"there is no parameter ${number}", position=clause.argument.position or None)
     if isinstance(argument, ast.Parameter) and types[numbers[0]] not in _CONVERTED:
         return parameters[numbers[0]], types[numbers[0]]
+
+    # Any other argument is evaluated as a query. A date or a timestamp is cast, which applies the session's time zone.
     query, declared = _query(clause, numbers, types)
     planned = context.services.planner.plan_node(context, query, declared)
     if planned.columns[0].type in _CONVERTED:
         target = query.targets[0]
         target.expression = ast.Cast(target.expression, ast.TypeName(["pg_catalog", "timestamptz"]))
         planned = context.services.planner.plan_node(context, query, declared)
+
+    # The argument chooses the snapshot, so it cannot read data itself, and must yield one repeatable value.
     for node in walk(planned.bound.plan):
         if isinstance(node, SUBQUERIES):
             raise SqlError("0A000", "cannot use subquery in AS OF", position=clause.position or None)
@@ -419,6 +424,7 @@ def _argument(
         raise SqlError("0A000", "cannot use volatile functions in AS OF", position=clause.position or None)
     if not planned.compiled.inline:
         raise SqlError("0A000", "AS OF needs a single value", position=clause.position or None)
+
     rows = planned.compiled.run_inline(standalone_execution(context, [parameters[number] for number in numbers]))
     return rows[0][0], planned.columns[0].type
 

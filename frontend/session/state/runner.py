@@ -576,19 +576,29 @@ def _check_current(planned: PlannedStatement, catalog: Catalog) -> None:
 def _require_whole_partitions(planned: PlannedStatement, draft: CatalogDraft) -> None:
     """Raise 55006 if a statement inside DDL could meet a tree of tables of which only some have been changed yet."""
     catalog = draft.catalog
-    touched = [each for each in map(catalog.objects.get, set(draft.touched)) if isinstance(each, Table)]
-    changing = {each.oid for each in touched if each.parent or each.partitions}
-    changing |= {above.oid for each in touched for above in ancestors(catalog, each)}
-    for table in [each.relation for each in planned.bound.required_privileges if changing]:
-        if isinstance(table, Table):
-            tree = *ancestors(catalog, table), *subtree(catalog, table)
-            has_keys = any(each.referenced_by or any(one.kind == "f" for one in each.constraints) for each in tree)
-            if (planned.bound.writes and has_keys) or any(each.oid in changing for each in tree):
-                raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing partitions')
-    for table in [each.relation for each in planned.bound.required_privileges]:
-        below = with_descendants(catalog, table) if isinstance(table, Table) and table.children else []
+    used = [each.relation for each in planned.bound.required_privileges if isinstance(each.relation, Table)]
+
+    # A statement reaches the whole partition tree of a table. A write can also reach other trees, through foreign keys.
+    changing = _changing_partitions(draft)
+    for table in used if changing else ():
+        tree = *ancestors(catalog, table), *subtree(catalog, table)
+        has_keys = any(each.referenced_by or any(one.kind == "f" for one in each.constraints) for each in tree)
+        if (planned.bound.writes and has_keys) or any(each.oid in changing for each in tree):
+            raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing partitions')
+
+    # With inheritance, a scan of the parent needs its columns in every child.
+    for table in used:
+        below = with_descendants(catalog, table) if table.children else []
         if not all(has_columns_of(child, below[0]) for child in below):
             raise SqlError("55006", f'a function cannot use "{table.name}" while DDL is changing its child tables')
+
+
+def _changing_partitions(draft: CatalogDraft) -> set[int]:
+    """Return the OIDs of the partitions and partitioned tables that DDL has touched, and of the tables above them."""
+    catalog = draft.catalog
+    touched = [each for each in map(catalog.objects.get, set(draft.touched)) if isinstance(each, Table)]
+    changing = {each.oid for each in touched if each.parent or each.partitions}
+    return changing | {above.oid for each in touched for above in ancestors(catalog, each)}
 
 
 def _require_unscanned(planned: PlannedStatement, draft: CatalogDraft) -> None:

@@ -580,8 +580,14 @@ class TransactionBlock:
             else:
                 self.counts.rolled_back += 1
             self.meter.end_transaction()
+
+        # Temporary tables are not in the journal, so their changes take effect or are dropped only now.
         if self.temporary is not None:
             free_temporary_rows(self.temporary.finish_commit(self.catalog) if committed else self.temporary.discard())
+
+        # There is no `Transaction` if no statement has needed one. A large one is freed in steps, so that other
+        # sessions can run meanwhile. After a rollback, the parts that it has already sent to the journal must be
+        # aborted.
         transaction, self.transaction = self.transaction, None
         if transaction is not None:
             if transaction.locked_keys:
@@ -590,12 +596,17 @@ class TransactionBlock:
                 IncrementalRelease(transaction)
             if not committed:
                 transaction.abandon_fragments()
+
+        # Settings and the other participants follow the outcome: SET is undone by a rollback, and SET LOCAL in any
+        # case.
         self.draft = None
         self._settings.end_transaction(committed=committed)
         if self.participants.are_enlisted:
             self.participants.end(committed)
         if self.state is not IDLE:
             self.move("end")
+
+        # Most transactions use none of the following, and one flag spares them the resets.
         if self.is_used or self.constraints.pending:
             self._close_locks()
             self.commit.unregister(commits=committed)

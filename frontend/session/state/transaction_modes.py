@@ -78,9 +78,14 @@ class TransactionModes:
         block = self._block
         if value is None:
             raise SqlError("0A000", f'parameter "{name}" cannot be reset')
+
+        # Setting the current value is allowed at any time.
         wanted = self._settings.normalize(name, value)
         if wanted == self._settings.get(name):
             return wanted
+
+        # The rules and messages are PostgreSQL's. A mode is fixed once the first query has started the `Transaction`,
+        # and cannot change under a savepoint.
         transaction = block.transaction
         nested = bool(block.savepoints)
         if name == "transaction_isolation":
@@ -91,8 +96,9 @@ class TransactionModes:
             if self.is_rollback_only:
                 require_harmless(name, wanted, is_rollback_only=True)
             self.serializable = wanted == "serializable"
-            self.read_committed = wanted in ("read committed", "read uncommitted")
+            self.read_committed = wanted in ("read committed", "read uncommitted")  # They are the same level.
         elif name == "transaction_read_only":
+            # A transaction may become read-only at any time, but not read-write.
             if wanted == "off":
                 if self._settings.get(READ_ONLY_SESSION) == "on":
                     raise refused("set transaction read-write mode")
@@ -101,10 +107,11 @@ class TransactionModes:
                 if transaction is not None:
                     raise SqlError("25001", "transaction read-write mode must be set before any query")
             self._set_read_only(wanted == "on")
-        elif nested:
+        elif nested:  # The remaining mode, transaction_deferrable, is only checked.
             raise SqlError("25001", "SET TRANSACTION [NOT] DEFERRABLE cannot be called within a subtransaction")
         elif transaction is not None:
             raise SqlError("25001", "SET TRANSACTION [NOT] DEFERRABLE must be called before any query")
+
         block.is_used = True
         return wanted
 

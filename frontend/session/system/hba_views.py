@@ -21,6 +21,7 @@ def rule_rows(file: str, entries: Iterable[AccessRule | FaultyLine]) -> Iterator
             continue
         number += 1
         address = entry.address
+        any_address = None if entry.connection == "local" else "all"
         yield AccessRuleRow(
             number,
             file or None,
@@ -28,7 +29,7 @@ def rule_rows(file: str, entries: Iterable[AccessRule | FaultyLine]) -> Iterator
             entry.connection,
             [word.text for word in entry.databases],
             [word.text for word in entry.users],
-            str(address.ip) if address else None if entry.connection == "local" else "all",
+            str(address.ip) if address else any_address,
             str(address.netmask) if address else None,
             entry.method,
             [f"{name}={value}" for name, value in entry.options.items()] or None,

@@ -87,6 +87,18 @@ STATUS_SECONDS_MAX = 30.0
 """Timeout of a status lookup. It exceeds the time allowed for a strong read, a commit and the search."""
 
 
+_CUSTOM_SETTING_ROW: dict[str, Any] = {
+    "unit": None,
+    "category": "Customized Options",
+    "context": "user",
+    "vartype": "string",
+    "min_val": None,
+    "max_val": None,
+    "enumvals": None,
+}
+"""What pg_settings shows for a parameter that PostgreSQL does not have."""
+
+
 class SessionInformation:
     """Supplies one session's data for the system views and administrative SQL functions.
 
@@ -464,21 +476,21 @@ class SessionInformation:
             if not may_examine(principal, lowered):
                 continue
             definition = table[lowered]
-            fact = postgresql_setting_row(lowered)
+            fact = postgresql_setting_row(lowered) or _CUSTOM_SETTING_ROW
             value = settings.get(lowered) or ""
-            unit = definition.unit or (fact["unit"] if fact else None)
+            unit = definition.unit or fact["unit"]
             yield SettingRow(
                 definition.name,
                 without_unit(value, unit),
                 unit,
-                fact["category"] if fact else "Customized Options",
+                fact["category"],
                 definition.effect,
-                (fact["context"] if fact else "user") if definition.settable else "internal",
-                fact["vartype"] if fact else "string",
+                fact["context"] if definition.settable else "internal",
+                fact["vartype"],
                 "default" if value == definition.default else "session",
-                fact["min_val"] if fact else None,
-                fact["max_val"] if fact else None,
-                fact["enumvals"] if fact else None,
+                fact["min_val"],
+                fact["max_val"],
+                fact["enumvals"],
                 without_unit(definition.default, unit),
                 without_unit(settings.reset_value(lowered), unit),
             )

@@ -254,6 +254,9 @@ class ScramExchange:
         attributes = without_proof.split(",")
         binding = _attribute(attributes[0], "c")
         nonce = _attribute(attributes[1] if len(attributes) > 1 else "", "r")
+
+        # The client repeats its first header, and with SCRAM-PLUS adds the hash of the certificate that it saw. Either
+        # differs if an attacker in between has removed channel binding or presented another certificate.
         expected = self._gs2_header.encode() + ((self.end_point or b"") if self.plus else b"")
         if not hmac.compare_digest(binding.encode(), base64.b64encode(expected)):
             if self.plus:
@@ -261,6 +264,8 @@ class ScramExchange:
             raise protocol_violation(
                 "unexpected SCRAM channel-binding attribute in client-final-message", severity="FATAL"
             )
+
+        # The nonce ties the proof to this exchange, so that a recorded one cannot be replayed.
         if not hmac.compare_digest(nonce.encode(), self._nonce.encode()):
             raise SqlError("08P01", "invalid SCRAM response", detail="Nonce does not match.", severity="FATAL")
         try:
@@ -270,6 +275,8 @@ class ScramExchange:
         if len(proof) != 32:
             raise _malformed("Malformed proof in client-final-message.")
 
+        # The proof is ClientKey XOR ClientSignature, and the stored key is the hash of ClientKey (RFC 5802, section 3).
+        # An unknown user goes through the same steps with a mock verifier, so that timing does not reveal which exist.
         authenticated = ",".join((self._client_first_bare, self._server_first, without_proof)).encode()
         for verifier in (self.verifier, *self._others):
             signature = hmac.digest(verifier.stored_key, authenticated, "sha256")

@@ -286,10 +286,9 @@ class _LineDecoder:
             counts = [column.count(null) for column in columns]
             if specials and sum(counts) != specials:
                 return None
-            columns = [
-                [None if field == null else field for field in column] if count else column
-                for column, count in zip(columns, counts, strict=True)
-            ]
+            for place, count in enumerate(counts):
+                if count:
+                    columns[place] = [None if field == null else field for field in columns[place]]
         self._lines_before += newlines + 1
         return ColumnRows(columns)
 
@@ -634,7 +633,8 @@ class CsvDecoder(_LineDecoder):
         ends_with_cr = self._end_of_line == "\r\n" and line.endswith("\r")
         content = line[:-1] if ends_with_cr else line
         # Quoted line terminators count as lines, except in the first record, as in PostgreSQL.
-        inside = content.count("\n" if self._end_of_line == "\n" else "\r") if self._lines_before else 0
+        terminator = "\n" if self._end_of_line == "\n" else "\r"
+        inside = content.count(terminator) if self._lines_before else 0
         self._lines_before += 1 + inside
         number = self._lines_before
         if self._end_of_line == "\r\n" and not ends_with_cr and not last:
@@ -669,13 +669,19 @@ class CsvDecoder(_LineDecoder):
         return result
 
     def _marked(self, field: str) -> str | CopyMarker | None:
-        return None if field == self.null else COPY_DEFAULT if field == self.default else field
+        if field == self.null:
+            return None
+        return COPY_DEFAULT if field == self.default else field
 
     def _fields(self, line: str, number: int) -> _TextRow:
+        """Split a CSV record into its fields. Raise 22P04 if a quote is not closed."""
         if not self.columns and not line:
             return []
         if self.quote not in line:
             return [self._marked(field) for field in line.split(self.delimiter)]
+
+        # Each round of the outer loop reads one field. As in PostgreSQL, quoted and unquoted sections may alternate
+        # within a field: a"b,c"d is the value ab,cd.
         fields: list[str | CopyMarker | None] = []
         position = 0
         size = len(line)
@@ -685,6 +691,7 @@ class CsvDecoder(_LineDecoder):
             quoted = False
             more = False
             while True:
+                # Unquoted text ends at the end of the record, at a delimiter, or at an opening quote.
                 found = self._outside(line, position)
                 if found is None:
                     parts.append(line[position:])
@@ -694,6 +701,9 @@ class CsvDecoder(_LineDecoder):
                 if found[0] == delimiter:
                     more = True
                     break
+
+                # Within quotes, the escape character is special only before a quote or itself. It is tested first,
+                # because by default it is the quote.
                 quoted = True
                 while True:
                     found = self._inside(line, position)
@@ -708,6 +718,8 @@ class CsvDecoder(_LineDecoder):
                         break
                     else:
                         parts.append(found[0])
+
+            # Quoting makes a field literal, even if it looks like the NULL or DEFAULT marker.
             field = parts[0] if len(parts) == 1 else "".join(parts)
             fields.append(field if quoted else self._marked(field))
             if not more:

@@ -51,21 +51,28 @@ class CopyOptions:
         Raises:
             SqlError: 0A000, 22023 or 42601 for options that PostgreSQL rejects.
         """
+        # The checks are in the order of PostgreSQL's `ProcessCopyOptions`, so that several mistakes give the same
+        # error. The first must see which options were given, before the defaults are filled in.
         csv = self.format == "csv"
         if self.format == "binary":
             for name, value in (("DELIMITER", self.delimiter), ("NULL", self.null), ("DEFAULT", self.default)):
                 if value is not None:
                     raise SqlError("42601", f"cannot specify {name} in BINARY mode")
-        delimiter = self.delimiter if self.delimiter is not None else "," if csv else "\t"
-        null = self.null if self.null is not None else "" if csv else "\\N"
+
+        default_delimiter, default_null = (",", "") if csv else ("\t", "\\N")
+        delimiter = self.delimiter if self.delimiter is not None else default_delimiter
+        null = self.null if self.null is not None else default_null
         quote = self.quote if self.quote is not None else '"'
         escape = self.escape if self.escape is not None else quote
         full = replace(self, delimiter=delimiter, null=null, quote=quote, escape=escape)
+
         full._check_characters(csv, delimiter, null)
         if self.header != "none" and self.format == "binary":
             raise _unsupported("cannot specify HEADER in BINARY mode")
         self._check_csv_only(csv, delimiter, quote, escape)
         self._check_force(csv, copy_from)
+
+        # A reader must be able to tell the NULL and DEFAULT markers from the syntax, and from each other.
         _check_overlap(csv, delimiter, quote, null, "NULL")
         if self.default is not None:
             if not copy_from:

@@ -65,7 +65,9 @@ def _has_any(texts: Sequence[str | None], characters: Iterable[str]) -> bool:
 
 
 def _with_nulls(texts: Sequence[Any], null: str) -> Sequence[str]:
-    return texts if all(texts) else [null if text is None else text for text in texts]
+    if all(texts):
+        return texts
+    return [null if text is None else text for text in texts]
 
 
 def _messages(columns: Sequence[Sequence[str]], delimiter: str) -> bytes:
@@ -128,12 +130,12 @@ class TextEncoder:
             plain: For each column, whether its values are known never to need escaping.
         """
         table, null, special = self._table, self.null, [*_ESCAPES, self.delimiter]
-        fields = [
-            [null if text is None else text.translate(table) for text in texts]
-            if not (is_plain and self.delimiter == "\t") and _has_any(texts, special)
-            else _with_nulls(texts, null)
-            for texts, is_plain in zip(columns, plain, strict=True)
-        ]
+        fields: list[Sequence[str]] = []
+        for texts, is_plain in zip(columns, plain, strict=True):
+            if not (is_plain and self.delimiter == "\t") and _has_any(texts, special):
+                fields.append([null if text is None else text.translate(table) for text in texts])
+            else:
+                fields.append(_with_nulls(texts, null))
         return _messages(fields, self.delimiter)
 
     def finish(self) -> bytes:
@@ -186,12 +188,12 @@ class CsvEncoder:
     def columns_of(self, columns: Sequence[Sequence[str | None]], plain: Sequence[bool]) -> bytes:
         """Encode a batch of rows that is given as columns. Any type may need quotes, so `plain` is ignored."""
         null, force, special = self.null, self._force_quote, [self.delimiter, self.quote, *"\r\n\\"]
-        fields = [
-            [null if text is None else self._field(text, place in force) for text in texts]
-            if place in force or null in texts or _has_any(texts, special)
-            else _with_nulls(texts, null)
-            for place, texts in enumerate(columns)
-        ]
+        fields: list[Sequence[str]] = []
+        for place, texts in enumerate(columns):
+            if place in force or null in texts or _has_any(texts, special):
+                fields.append([null if text is None else self._field(text, place in force) for text in texts])
+            else:
+                fields.append(_with_nulls(texts, null))
         return _messages(fields, self.delimiter)
 
     def _field(self, field: str, force: bool) -> str:

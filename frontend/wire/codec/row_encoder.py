@@ -242,7 +242,12 @@ def _source(kinds: tuple[str, ...]) -> str:
             f"                {statement}",
         ]
     # Concatenation is faster for few fields, a single join for many.
-    body = "b''" if not fields else " + ".join(fields) if len(fields) <= 3 else f"b''.join(({', '.join(fields)}))"
+    if not fields:
+        body = "b''"
+    elif len(fields) <= 3:
+        body = " + ".join(fields)
+    else:
+        body = f"b''.join(({', '.join(fields)}))"
     lines += [
         f"            body = {body}",
         "            n = len(body)",
