@@ -111,7 +111,9 @@ _decode = msgspec.msgpack.Decoder(Pushdown).decode
 def _keys(values: Sequence[Any], order: Order) -> Sequence[Any]:
     """Return values that Python compares in the given order. NULL stays None."""
     key = _KEYS[order]
-    return values if key is None else [None if value is None else key(value) for value in values]
+    if key is None:
+        return values
+    return [None if value is None else key(value) for value in values]
 
 
 # ── filters ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -133,17 +135,26 @@ def prepared(encoded: bytes) -> tuple[Pushdown, Test] | None:
 
 
 def _test(pushdown: Pushdown, condition: Condition) -> Test:
+    """Compile a condition to a function that returns, for each row of some columns, whether it is true.
+
+    A condition that is NULL counts as false. That is safe in AND and OR, because there is no NOT.
+    """
     if condition.parts:
         parts = [_test(pushdown, part) for part in condition.parts]
         combine = operator.and_ if condition.operator == "and" else operator.or_
         return lambda columns: reduce(lambda left, right: map(combine, left, right), [part(columns) for part in parts])
+
     at, name, order = pushdown.places.index(condition.place), condition.operator, condition.order
     if name in ("null", "not null"):
         return lambda columns: map(operator.is_ if name == "null" else operator.is_not, columns[at], repeat(None))
+
+    # A NULL in the list of IN can never make it true.
     operands = _keys(pushdown.operands[condition.operand], order)
     if name == "in":
         members = {*operands} - {None}
         return lambda columns: map(members.__contains__, _keys(columns[at], order))
+
+    # NOT IN is true of every row if its list is empty. Neither it nor a comparison is ever true with a NULL operand.
     if None in operands or not operands:
         return lambda columns: repeat(not operands, len(columns[at]))
     if name == "not in":
@@ -240,10 +251,14 @@ class FirstRows:
         """Return the rows in their original order, each followed by a weight. The first also stands for the dropped."""
         cut, rows, keys = self._cut, self._rows, self._keys
         values = sorted([key for key in keys if key is not None], reverse=cut.is_descending)
+
+        # NULLs that sort first use up a part of the count. If they fill it, only they remain. Otherwise the last wanted
+        # value is the limit, and all rows stay if there are too few values to reach it.
         wanted = self._count - (len(keys) - len(values) if cut.has_nulls_first else 0)
         if wanted <= 0 < self._count:
             rows = [*compress(rows, [key is None for key in keys])]
         elif 0 < wanted <= len(values):
             last, is_within = values[wanted - 1], operator.ge if cut.is_descending else operator.le
             rows = [*compress(rows, [cut.has_nulls_first if key is None else is_within(key, last) for key in keys])]
+
         return [(*row, 1 if number else len(keys) - len(rows) + 1) for number, row in enumerate(rows)]

@@ -289,15 +289,21 @@ class ReadCache:
         places, tables = self._places, self._tables
         if not places and not tables:
             return
+
+        # A key's prefix names its table or index. `places` has the cached rows, ranges and pages of rows by that
+        # prefix, and `tables` has the pages of columns.
         length = keys.PREFIX_LENGTH
         for event in events:
             writes = event.writes
+            # For a large event, dropping all that is cached of its tables costs less than handling each key.
             if len(writes) > EVENT_WRITES_MAX:
                 for place in {key[:length] for key, _, _ in writes}:
                     if place in places:
                         self._discard(places.pop(place))
                     self._forget_table(place)
                 continue
+
+            # Otherwise only the entries with the written keys are invalidated. A page of rows takes the write instead.
             for key, value, _ in writes:
                 place = key[:length]
                 if place in places:

@@ -125,6 +125,8 @@ class Catalog:
 
     def _update_lookups(self, removed: Collection[CatalogObject], added: Collection[CatalogObject]) -> None:
         """Replace the lookups that these objects are in. Other catalogs may share the former ones."""
+        # None deletes an entry. Removals come first, so that the new version of a changed object replaces the old one.
+        # Schema members can share a name, as overloaded routines do, so the whole group of a name is collected by OID.
         changes: dict[str, dict[Any, Any]] = {}
         members: dict[builtins.type, dict[tuple[int, str], dict[int, Any]]] = {}
         for items, is_added in ((removed, False), (added, True)):
@@ -138,10 +140,14 @@ class Catalog:
                     continue
                 for lookup, key in _lookup_keys(item):
                     changes.setdefault(lookup, {})[key] = entry
+
         for lookup, entries in changes.items():
             setattr(self, lookup, updated(getattr(self, lookup), entries))
+
         schema = self._schema_by_name.get("pg_temp")
         self.temporary_schema = schema if schema is not None and is_temporary(schema.oid) else None
+
+        # Each group becomes a list in OID order. Empty groups and kinds are removed, as if they had never existed.
         for kind, named in members.items():
             lists = {name: sorted(filter(None, by_oid.values()), key=_oid_of) for name, by_oid in named.items()}
             by_name = updated(self._members.get(kind, {}), {name: each or None for name, each in lists.items()})
@@ -390,11 +396,13 @@ def _lookup_keys(item: CatalogObject) -> list[tuple[str, Hashable]]:
     """Return (attribute of `Catalog`, key) for each lookup that finds an object other than a schema member."""
     match item:
         case Table() | View() if item.type:
+            # A relation is also found by the OIDs of its row type and of that type's array.
             types = item.type, item.array_type or item.type
             return [("_by_name", (item.schema, item.name)), ("_row_types", types[0]), ("_row_types", types[1])]
         case Table() | View() | Index() | SequenceRecord():
             return [("_by_name", (item.schema, item.name))]
         case Schema():
+            # The session's temporary schema has the alias pg_temp.
             return [("_schema_by_name", name) for name in (item.name, *["pg_temp"] * is_temporary(item.oid))]
         case EventTrigger():
             return [("event_triggers", item.name)]

@@ -56,19 +56,28 @@ class CatalogDependencies:
         identity = catalog.database_oid, catalog.version
         if identity == self._holds_for:
             return True
+
+        # A plan that depends on the whole catalog holds for no other version, and no plan holds in another database.
         if self.is_everything or catalog.database_oid != self._holds_for[0]:
             return False
+
+        # Catalog versions share their unchanged objects, so a lookup must find the identical object, or again nothing.
         for name, results in self.lookups.items():
             find = getattr(catalog, name).get
             for key, found in results.items():
                 if find(key) is not found:
                     return False
+
+        # A map that was listed may have been rebuilt with the same contents.
         for name, whole in self.listed.items():
             if (now := getattr(catalog, name)) is not whole and now != whole:
                 return False
         for (method, arguments), result in self.calls.items():
             if method(catalog, *arguments) != result:
                 return False
+
+        # Values can refer to schema members without a lookup, so none that existed may have changed. Routines are
+        # exempt, because planning looks up each one that it uses.
         if self._members is not catalog._members:
             if any(
                 kind is not Routine and differing(each, catalog._members.get(kind, {}))
@@ -76,6 +85,7 @@ class CatalogDependencies:
             ):
                 return False
             self._members = catalog._members
+
         self._holds_for = identity
         return True
 

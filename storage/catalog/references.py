@@ -174,35 +174,54 @@ class Definition(NamedTuple):
 
 def definitions_of(item: CatalogObject) -> Iterator[Definition]:
     """Yield all stored definitions of an object."""
+    found = [*_relation_definitions(item), *_other_definitions(item)]
+    return (Definition(part, number, stored, table) for part, number, stored, table in found if stored is not None)
+
+
+_Candidate = tuple[Any, int, str | None, int]
+"""The fields of a `Definition`, with None as the text if the object does not have this one."""
+
+
+def _relation_definitions(item: CatalogObject) -> Iterator[_Candidate]:
+    """Yield the definitions that a table or a view can have. A relation may belong to several of the cases."""
     oid = item.oid
-    found: list[tuple[Any, int, str | None, int]] = []
     if isinstance(item, Table | View):
+        # A generation expression is stored in place of the default. Unlike a default, it can read the row.
         for column in item.columns:
             if not column.dropped and column.default is not None:
-                part = "column" if column.generated else "default"
-                found.append((part, column.number, column.default, oid * column.generated))
-        found += [("trigger", each.oid, each.condition, oid) for each in item.triggers]
+                part, table = ("column", oid) if column.generated else ("default", 0)
+                yield part, column.number, column.default, table
+        yield from [("trigger", each.oid, each.condition, oid) for each in item.triggers]
+
     if isinstance(item, AnyView):
-        found.append(("query", 0, item.query, 0))
+        yield "query", 0, item.query, 0
+
+    # The expressions of a partition key, of CHECK constraints and of policies all read the table's row.
     if isinstance(item, Table):
-        found += [
-            ("object", 0, part.expression, oid) for part in (item.partition_key.parts if item.partition_key else ())
-        ]
-        found += [("constraint", each.oid, each.expression, oid) for each in item.constraints]
-        found += [("policy", each.oid, text, oid) for each in item.policies for text in (each.using, each.check)]
-    elif isinstance(item, Index):
-        found += [("object", 0, text, item.table) for text in (item.predicate, *[part.expression for part in item.key])]
+        if item.partition_key:
+            yield from [("object", 0, part.expression, oid) for part in item.partition_key.parts]
+        yield from [("constraint", each.oid, each.expression, oid) for each in item.constraints]
+        yield from [("policy", each.oid, text, oid) for each in item.policies for text in (each.using, each.check)]
+
+
+def _other_definitions(item: CatalogObject) -> Iterator[_Candidate]:
+    """Yield the definitions that an object other than a table or a view can have."""
+    if isinstance(item, Index):
+        # Like attachments and row filters below, an index reads the row of the table that it is defined on.
+        texts = item.predicate, *[part.expression for part in item.key]
+        yield from [("object", 0, text, item.table) for text in texts]
     elif isinstance(item, Domain):
-        found.append(("object", 0, item.default, 0))
-        found += [("constraint", each.oid, each.expression, 0) for each in item.constraints]
+        yield "object", 0, item.default, 0
+        yield from [("constraint", each.oid, each.expression, 0) for each in item.constraints]
     elif isinstance(item, Routine):
-        found += [("object", 0, each.default, 0) for each in item.parameters]
-        found.append(("body", 0, item.body if item.is_standard_body else None, 0))
+        yield from [("object", 0, each.default, 0) for each in item.parameters]
+        # As in PostgreSQL, a body in quotes is only a string, which depends on nothing.
+        if item.is_standard_body:
+            yield "body", 0, item.body, 0
     elif isinstance(item, TableAttachment):
-        found += [("object", 0, text, item.table) for text in item.expressions]
+        yield from [("object", 0, text, item.table) for text in item.expressions]
     elif isinstance(item, Publication):
-        found += [("publication entry", each.oid, each.filter, each.table) for each in item.tables]
-    return (Definition(part, number, stored, table) for part, number, stored, table in found if stored is not None)
+        yield from [("publication entry", each.oid, each.filter, each.table) for each in item.tables]
 
 
 def unresolved_texts(item: CatalogObject) -> list[str]:

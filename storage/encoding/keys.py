@@ -168,7 +168,9 @@ def _encode_numeric(value: Decimal) -> bytes:
     negative value uses the complement of its magnitude's bytes.
     """
     if not value.is_finite():
-        return b"\x60" if value.is_nan() else (b"\x50" if value > 0 else b"\x10")
+        if value.is_nan():
+            return b"\x60"
+        return b"\x50" if value > 0 else b"\x10"
     sign, digits, exponent = value.as_tuple()
     if not any(digits):
         return b"\x30"
@@ -258,8 +260,17 @@ def _range_encoder(encode: Callable[[Any], bytes]) -> Callable[[Range], bytes]:
         lower, upper, bounds = value
         if not bounds:
             return b"\x01"
-        low = b"\x01" if lower is None else b"\x02" + encode(lower) + (b"\x01" if bounds[0] == "[" else b"\x02")
-        high = b"\x03" if upper is None else b"\x02" + encode(upper) + (b"\x02" if bounds[1] == "]" else b"\x01")
+
+        # A missing bound sorts outside all values. At the same value, an inclusive lower bound comes before an
+        # exclusive one, and an inclusive upper bound after it.
+        if lower is None:
+            low = b"\x01"
+        else:
+            low = b"\x02" + encode(lower) + (b"\x01" if bounds[0] == "[" else b"\x02")
+        if upper is None:
+            high = b"\x03"
+        else:
+            high = b"\x02" + encode(upper) + (b"\x02" if bounds[1] == "]" else b"\x01")
         return b"\x02" + low + high
 
     return encode_range

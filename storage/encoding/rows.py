@@ -173,6 +173,8 @@ def restore_bounds(value: Any) -> Any:
 
 
 def _content_restorer(type_oid: int, fields: Sequence[Field], count_fields: FieldCounter | None) -> Restorer | None:
+    """Return the part of `restorer` that ignores an array's lower bounds, or None if nothing needs conversion."""
+    # An array of composite values is stored as (shape, elements). Its fields are counted before any is built.
     if type_oid in (RECORD, RECORDARRAY_OID):
         is_array, of_record = type_oid == RECORDARRAY_OID, _record_restorer(fields, count_fields)
         of_value = partial(restore_records, of_record) if is_array else of_record
@@ -185,6 +187,8 @@ def _content_restorer(type_oid: int, fields: Sequence[Field], count_fields: Fiel
             return of_value(value)
 
         return restore_counted
+
+    # Any other type is converted value by value, and an array of it through all its dimensions.
     element = _ARRAY_ELEMENT.get(type_oid, 0)
     restore = _value_restorer(element or type_oid)
     if restore is None:
@@ -195,10 +199,15 @@ def _content_restorer(type_oid: int, fields: Sequence[Field], count_fields: Fiel
     def restore_array(value: Any) -> Any:
         if value is None:
             return None
-        return [
-            None if item is None else restore_array(item) if _is_array(item, element) else restore(item)
-            for item in value
-        ]
+        items: list[Any] = []
+        for item in value:
+            if item is None:
+                items.append(None)
+            elif _is_array(item, element):
+                items.append(restore_array(item))
+            else:
+                items.append(restore(item))
+        return items
 
     return restore_array
 
@@ -265,8 +274,12 @@ def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | No
 
 
 def _content_storer(form: int, fields: Sequence[Field]) -> Callable[[Any], Any] | None:
+    """Return the part of `_storer` that ignores an array's lower bounds, or None if nothing needs conversion."""
     if form not in (RECORD, RECORDARRAY_OID):
         return _store_tids if form in (TID_OID, TIDARRAY_OID) else None
+
+    # A composite value has only its live attributes, but the stored form keeps a NULL in the place of each dropped one.
+    # Without dropped attributes and conversions, the two are the same.
     parts = [None if field.dropped else (_storer(field.type, field.fields) or _itself) for field in fields]
     is_plain = all(part is _itself for part in parts)
     types = tuple([field.type for field in fields if not field.dropped])
@@ -282,6 +295,8 @@ def _content_storer(form: int, fields: Sequence[Field]) -> Callable[[Any], Any] 
     def store_records(value: Any) -> Any:
         if value is None:
             return None
+
+        # A stored element is an array too, so the dimensions are flattened and recorded separately.
         shape = [len(value)]
         while value and isinstance(value[0], list):
             shape.append(len(value[0]))

@@ -76,7 +76,9 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     @property
     def kind(self) -> str:
         """Return the `job_type` of sys.jobs."""
-        return "TABLE_REWRITE" if self.is_rewrite else "VALIDATE_CONSTRAINT" if self.constraint else "INDEX_BUILD"
+        if self.is_rewrite:
+            return "TABLE_REWRITE"
+        return "VALIDATE_CONSTRAINT" if self.constraint else "INDEX_BUILD"
 
     @property
     def rewrite_key(self) -> bytes:

@@ -229,6 +229,8 @@ class _Step:
         yield from self._copies.add(self._reports)
         exact, size_max, known = self._copies.exact, self._limits.range_bytes_max, self._history.loads
         for place, each in enumerate(self._ranges):
+            # A range is at rest if the map gives it the right replicas, and each of them reports that it is current and
+            # durable. Most ranges are, and need only these few steps.
             size, is_used, is_at_rest = 0, each.low in known, self._is_complete(each)
             for replica in each.replicas:
                 copy = exact(replica.node, each)
@@ -241,10 +243,14 @@ class _Step:
                     self._durable_position = copy.durable_position
             if not is_at_rest:
                 size = self._survey_unsettled(place)
+
+            # A range weighs at least an eighth of the maximum size, so that small ranges are spread over the nodes too.
             self._weights.append(weight := size if size > size_max // 8 else size_max // 8)
             for replica in self._ranges[place].replicas:
                 (self._leaving_bytes if replica.is_leaving else self._bytes)[replica.node] += weight
                 self._places[replica.node].append(place)
+
+            # The later steps visit only these lists: the candidates for a split, for a merge, and for changes by load.
             if size > size_max:
                 self._large.append(place)
             elif size <= size_max // 2:
@@ -255,6 +261,8 @@ class _Step:
                 self._replicated.append(place)
             if is_used:
                 self._survey_load(place)
+
+            # A range at rest costs little, so several are surveyed before other work gets its turn.
             if not is_at_rest or place % 32 == 0:
                 yield
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Container, Generator
 from contextlib import suppress
 from itertools import pairwise
 from typing import TYPE_CHECKING, TypeVar
@@ -37,6 +37,7 @@ from storage.ranges.range_map import (
     KeyRange,
     MapFollower,
     RangeMap,
+    RangeReplica,
     StorageNodeRecord,
     range_name,
 )
@@ -211,27 +212,25 @@ class Placer:
                 reply(overview)
 
     def _overview(self) -> Generator[None, None, Overview]:
+        """Describe all ranges and nodes from the latest reports, yielding after each range."""
         current, nodes = self._map(), self.nodes_overview()
         reports = {name: each for name, each in self._reports.items() if self._is_reachable(name)}
         copies, newest = Copies(), max((each.map_position for each in reports.values()), default=0)
         yield from copies.add(reports)
         names = _relation_names(self._view.catalogs) if current.ranges else {}
+
         ranges, sizes = [], {}
         for each in current.ranges:
-            replicas = []
+            replicas = [_replica_overview(each, replica, copies, newest, reports) for replica in each.replicas]
             for replica in each.replicas:
-                copy, exact = copies.covering(replica.node, each), copies.exact(replica.node, each)
+                exact = copies.exact(replica.node, each)
                 if exact is not None and exact.is_current:
                     sizes[each.low] = exact.table_bytes
-                state: str = "leaving" if replica.is_leaving else replica.state
-                behind = None if copy is None else max(newest - copy.position, 0)
-                state = state if replica.node in reports else "unreachable"
-                rates = (None, None) if exact is None else (exact.reads_per_second, exact.writes_per_second)
-                replicas.append(ReplicaOverview(replica.node, state, behind, *rates))
-            ranges.append(
-                RangeOverview(each.name, names.get(each.low[:6].ljust(6, b"\0"), ""), copies.size_bytes(each), replicas)
-            )
+            relation = names.get(each.low[:6].ljust(6, b"\0"), "")
+            ranges.append(RangeOverview(each.name, relation, copies.size_bytes(each), replicas))
             yield
+
+        # A sum that lacks a range would be too low, so the previous one stays until every range has reported.
         if len(sizes) == len(ranges) > 0:
             self.table_bytes = sum(sizes.values())
         return Overview(ranges, nodes, current.durable_position, self._limits.range_replicas)
@@ -240,12 +239,17 @@ class Placer:
         """Return the storage nodes of `overview`, without the cost of describing each range."""
         current, nodes = self._map(), []
         for name, node in current.nodes.items():
+            # A node without a report is shown with unknown figures, and not with zeros.
             report = self._reports.get(name) if self._is_reachable(name) else None
+
+            # The size leaves out views that the map does not assign to the node, such as the source of a split, which
+            # would count the same rows twice. The load includes them.
             held = {each.low: each.high for each in current.ranges_of(name)}
             size_bytes, load = 0, 0.0
             for each in report.replicas if report else ():
                 size_bytes += each.size_bytes if held.get(each.low) == each.high else 0
                 load += each.reads_per_second + each.writes_per_second / WRITES_PER_READ
+
             nodes.append(
                 NodeOverview(
                     name=name,
@@ -380,3 +384,16 @@ def _described(key_range: KeyRange | None) -> str:
         return "merged with the preceding range"
     states = (f"{each.node} {'leaving' if each.is_leaving else each.state}" for each in key_range.replicas)
     return (", ".join(states) or "no replicas") + ("; to be merged with the next range" if key_range.joins_next else "")
+
+
+def _replica_overview(
+    key_range: KeyRange, replica: RangeReplica, copies: Copies, newest_position: int, reachable: Container[str]
+) -> ReplicaOverview:
+    """Describe one replica. Its lag is known from any view that covers the range, and its load only from its own."""
+    state: str = "leaving" if replica.is_leaving else replica.state
+    if replica.node not in reachable:
+        state = "unreachable"
+    covering, exact = copies.covering(replica.node, key_range), copies.exact(replica.node, key_range)
+    behind = None if covering is None else max(newest_position - covering.position, 0)
+    rates = (None, None) if exact is None else (exact.reads_per_second, exact.writes_per_second)
+    return ReplicaOverview(replica.node, state, behind, *rates)

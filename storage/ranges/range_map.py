@@ -150,6 +150,8 @@ class RangeMap:
         """
         if any(event.part and not event.more for event in events):
             return RangeMap.read(store, snapshot)
+
+        # The last write of each key counts. Parts of a large event do not, because it has not committed yet.
         writes = {
             key: value
             for event in events
@@ -158,6 +160,9 @@ class RangeMap:
         }
         if not writes:
             return self
+
+        # The map has a row for each range and each node, and one for the durable position. An empty value is a
+        # deletion.
         ranges, nodes, durable_position = {}, dict(self.nodes), self.durable_position
         for key, value in writes.items():
             if key.startswith(RANGE_PREFIX):
@@ -178,19 +183,27 @@ class RangeMap:
         result.nodes, result.durable_position = {node.name: node for node in nodes}, durable_position
         if not ranges:
             return result
+
+        # This map is immutable, so its lists are copied. The two derived indexes are built on demand. Those that exist
+        # are updated here, which costs less than building them again from all ranges.
         all_ranges, lows = [*self.ranges], [*self._lows]
         assigned = None if self._assigned is None else {node: [*held] for node, held in self._assigned.items()}
         placements = result._placements = None if self._placements is None else self._placements.copy()
         for low, key_range in ranges.items():
+            # The slice has the range with this lowest key, or is empty and at the place where it belongs.
             found = slice(bisect_left(lows, low), bisect_right(lows, low))
             removed, added = all_ranges[found], [] if key_range is None else [key_range]
             all_ranges[found], lows[found] = added, [low] * len(added)
+
+            # `placements` counts the ranges that have each set of replicas, and has no zero counts.
             if placements is not None:
                 placements.update(each.replicas for each in added)
                 for each in removed:
                     placements[each.replicas] -= 1
                     if not placements[each.replicas]:
                         del placements[each.replicas]
+
+            # `assigned` has each node's ranges in key order.
             if assigned is not None:
                 for node in [replica.node for each in removed for replica in each.replicas]:
                     del assigned[node][bisect_left(assigned[node], low, key=_low)]

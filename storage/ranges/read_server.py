@@ -403,6 +403,9 @@ class ReadServer:
         deadline = self._monotonic() + SLICE_SECONDS
         reducer = FirstRows(pushdown, pushdown.cut) if pushdown.cut else Merge(pushdown.roles)
         is_reducing = bool(pushdown.cut or pushdown.roles) and not request.only_filters
+
+        # Matches are collected in the reducer, or else become pages immediately. A filter may reject nearly all rows,
+        # so the bytes examined and the time limit the reply too.
         size = matched = rejected = examined_bytes = 0
         while True:
             if any(columns := scan.fetch_columns()):
@@ -419,6 +422,9 @@ class ReadServer:
             is_full = is_full or size >= REPLY_BYTES or examined_bytes >= EXAMINED_BYTES_MAX
             if scan.done or is_full or self._monotonic() > deadline:
                 break
+
+        # The reduced rows are sent in pages. There is always a first one, which carries the bytes examined, so that
+        # they are metered even if no row matched.
         if is_reducing and examined_bytes:
             reduced = reducer.rows()
             reply.has_many_rows = len(reduced) >= max(REDUCED_ROWS_MAX, matched) // 2

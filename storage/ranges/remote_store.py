@@ -387,10 +387,14 @@ class RemoteStore(SystemStore):
         snapshot, begun = min(snapshot, self._frontier_ts), self._begun
         self._turn += 1
         requests: dict[_ScanKey, Request] = {}
+
+        # A caller that reads its ranges to the end gets more of each, within a total for all of them.
         rows, bytes_max = PREFETCHED_ROWS, VALUE_BYTES_MAX
         if takes_all and ranges:
             rows = max(rows, min(WHOLE_RANGES_ROWS // len(ranges), KEYS_PER_REQUEST))
             bytes_max = max(bytes_max, PREFETCHED_BYTES_MAX // 2 // len(ranges))
+
+        # All requests are sent before the first wait, so that together they take one round trip.
         for low, high in ranges:
             if FIRST_KEY <= low < high <= END_KEY:
                 key = low, high, snapshot, reverse
@@ -398,6 +402,9 @@ class RemoteStore(SystemStore):
                 request = Request(SCAN, body, high if reverse else low, self._turn, is_below=reverse)
                 requests[key] = begun.get(key) or self.router.send(request)
         waiting.wait_for_all(requests.values())
+
+        # The oldest replies are evicted first. These are added in reverse, so that those that the caller needs first
+        # stay longest.
         for key, request in reversed(requests.items()):
             if key not in begun:
                 begun[key] = request
@@ -445,6 +452,8 @@ class RemoteStore(SystemStore):
     def count_tables(self, storages: Iterable[int], snapshot: int) -> tuple[dict[int, TableTotal], bool]:
         """Return the totals of some storage ids, and whether their row counts are exactly those at `snapshot`."""
         snapshot, totals = min(snapshot, self._frontier_ts), {each: TableTotal(0, 0, 0) for each in sorted(storages)}
+
+        # One request covers all the tables in a range, up to the end of the last one.
         spans: dict[bytes, tuple[TotalsRequest, bytes]] = {}
         for storage in totals:
             low = encoding.prefix(storage, 0)
@@ -454,6 +463,9 @@ class RemoteStore(SystemStore):
                 request.storages.append(storage)
                 spans[range_low] = request, end
         replies = self._ask_ranges(COUNT, spans.values())
+
+        # Replies are in key order. During a split or a merge, one may repeat keys of an earlier one, and is then
+        # skipped.
         ends = dict.fromkeys(totals, b"")
         for reply in replies:
             for storage, part in reply.tables.items():

@@ -287,6 +287,9 @@ class StorageNode:
         reports = []
         if self._prefixes[0] is not (catalogs := self._system_view.catalogs):
             self._prefixes = catalogs, range_sizes.live_prefixes(catalogs)
+
+        # An outdated view cannot catch up, so it counts as missing. A damaged view still serves, and is reported in
+        # place of the one that is being built to replace it.
         being_replaced = {view.bounds for view, replica in self._replicas.items() if replica.is_damaged}
         for view, replica in [*self._replicas.items()]:
             if replica.is_outdated or (view.bounds in being_replaced and not replica.is_damaged):
@@ -297,16 +300,24 @@ class StorageNode:
             except NodeFatal as error:
                 self._on_error(view, error)
                 continue
+
+            # A split needs the middle key. The search reads the range, so it is repeated only after growth by a
+            # quarter.
             is_large = size > self._limits.range_bytes_max
             is_searching = replica.middle_search is not None and not replica.middle_search.done()
             if is_large and replica.is_current and not is_searching and size > replica.middle_size_bytes * 5 // 4:
                 replica.middle_size_bytes = size
                 replica.middle_search = self._spawn_for(replica, self._find_middle(replica))
+
+            # The durable position lets members discard events, so it counts only once the view is known to match the
+            # journal.
             position, middle = view.frontier.position, replica.middle_key if is_large else b""
             durable = replica.durable_position if replica.is_checked else 0
             low, high = view.bounds
             load = replica.load.reads_per_second, replica.load.writes_per_second, load_key
             reports.append(ReplicaReport(low, high, position, durable, replica.is_current, size, middle, *load, live))
+
+        # On a shared disk, the memtables count as used space, because they will be written to it.
         total, _, free = shutil.disk_usage(self._files.folder)
         position, has_feed = self._system_view.frontier.position, self._client.has_quorum
         if reserve_bytes := self._limits.reserve_bytes:
@@ -687,9 +698,11 @@ class StorageNode:
         for view, replica in [*self._replicas.items()]:
             is_in_use = view.bounds in wanted and current.get(view.bounds, view) is view
             is_newer_than_map = view.frontier.position > self._system_view.frontier.position
-            others = (
-                None if is_in_use or is_newer_than_map else [] if replica.is_expendable else elsewhere(*view.bounds)
-            )
+            # These ranges must be served elsewhere before the view may go. None keeps the view.
+            if is_in_use or is_newer_than_map:
+                others = None
+            else:
+                others = [] if replica.is_expendable else elsewhere(*view.bounds)
             if others is None:
                 replica.unwanted_ticks = 0
                 continue
