@@ -325,7 +325,10 @@ class Generator:
             return "ROW(1, 'a'::text)"
         if name[0] == "_":
             return f"ARRAY[{self._small(name[1:], word)}]"
-        default = "{}" if name.endswith("multirange") else "empty" if name.endswith("range") else "1"
+        if name.endswith("multirange"):
+            default = "{}"
+        else:
+            default = "empty" if name.endswith("range") else "1"
         text = word if name in _STRINGS else self._chance.choice(SMALL.get(name, [default]))
         return f"'{text}'::\"{name}\""
 

@@ -171,7 +171,10 @@ class _Proof:
         places: dict[tuple[Key, Value], list[int]] = defaultdict(list)
         for place, event in enumerate(self._journal):
             for key, content in event.contents:
-                value = (content[-1] if content else None) if isinstance(content, tuple) else content
+                if isinstance(content, tuple):
+                    value = content[-1] if content else None
+                else:
+                    value = content
                 if value is not None:
                     places[key, value].append(place)
         return places

@@ -124,7 +124,10 @@ def histories(draw: st.DrawFn, *, lists: bool) -> list[Transaction]:
             value = written.get(key, snapshot[key])
             if not correct and key not in written and draw(st.integers(0, 3)) == 0:
                 value = draw(st.sampled_from([state[key], state[key][:-1], snapshot[key][:-1]]))
-            operations.append(ReadList(key, value) if lists else ReadRegister(key, value[-1] if value else None))
+            if lists:
+                operations.append(ReadList(key, value))
+            else:
+                operations.append(ReadRegister(key, value[-1] if value else None))
         held = set(written) | (seen if isolation is Isolation.SERIALIZABLE and written else set())
         conflict = any(state[key] != snapshot[key] for key in held)
         if conflict and (correct or draw(st.booleans())):
@@ -155,10 +158,10 @@ def histories(draw: st.DrawFn, *, lists: bool) -> list[Transaction]:
         active.append((clock - early, dict(state), isolation, draw(st.booleans())))
     while active:
         finish(active.pop(draw(st.integers(0, len(active) - 1))))
-    last = "; ".join(
-        f"r {key} [{' '.join(map(str, state[key]))}]" if lists else f"r {key} {state[key][-1] if state[key] else '-'}"
-        for key in keys
-    )
+    if lists:
+        last = "; ".join(f"r {key} [{' '.join(map(str, state[key]))}]" for key in keys)
+    else:
+        last = "; ".join(f"r {key} {state[key][-1] if state[key] else '-'}" for key in keys)
     return [*finished, transaction(last, at=(1000, 1001))]
 
 

@@ -109,7 +109,8 @@ def test_subscripts_and_constructors(both: list[Connection]) -> None:
         second = "$3::int8" if "j" in form else "0"
         given = f"(SELECT $1::int[], $2::int8, {second}) v (b, i, j)"
         found += _differences(both, f"SELECT b{form} FROM {given}")
-        for value in ("NULL", "'[5:8]={6,7,8,9}'") if form == "[:i]" else ("'{6,7,8,9}'" if ":" in form else "9",):
+        usual = "'{6,7,8,9}'" if ":" in form else "9"
+        for value in ("NULL", "'[5:8]={6,7,8,9}'") if form == "[:i]" else (usual,):
             update = f"UPDATE t SET a{form} = {value} FROM {given} WHERE a IS NOT DISTINCT FROM b RETURNING a"
             found += _differences(both, update)
     assert not found, "\n".join(found)

@@ -142,7 +142,9 @@ def operate(home: Path, features: str = "") -> Iterator[Operator]:
 
     def with_dns(host: str, *arguments: Any, **options: Any) -> Any:
         names = [hosts[0] for region, hosts in REGIONS.items() if f".dsql.{region}." in host]
-        address = ADDRESSES["west1" if host.startswith("api.") else names[0]] if names else host
+        address = host
+        if names:
+            address = ADDRESSES["west1" if host.startswith("api.") else names[0]]
         return resolve(address, *arguments, **options)
 
     with contextlib.closing(Machines(directory, ADDRESSES)) as machines, pytest.MonkeyPatch.context() as patch:

@@ -392,7 +392,9 @@ class Histories(Queries):
 
     def _values(self, ids: range, period: int) -> str:
         def item(kind: str, value: str) -> str:
-            return f"«{kind}:{value}»" if kind != "array" else f"'{value}'::int[]" if value else "null::int[]"
+            if kind != "array":
+                return f"«{kind}:{value}»"
+            return f"'{value}'::int[]" if value else "null::int[]"
 
         kinds = [column.kind for column in COLUMNS]
         rows = [", ".join(map(item, kinds, self._row(number, period))) for number in ids]

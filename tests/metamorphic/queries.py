@@ -404,12 +404,12 @@ class Queries:
 
         def grouped() -> str:
             keys = [self.column(inner.local) for _ in range(self.pick(1, 1, 2))]
-            items = [
-                self.random.choice(matching).sql
-                if (matching := _matching(keys, kind)) and self.chance(0.3 if place else 0.9)
-                else self.aggregate(inner, kind)
-                for place, kind in enumerate(kinds)
-            ]
+            items = []
+            for place, kind in enumerate(kinds):
+                if (matching := _matching(keys, kind)) and self.chance(0.3 if place else 0.9):
+                    items.append(self.random.choice(matching).sql)
+                else:
+                    items.append(self.aggregate(inner, kind))
             listed = ", ".join(dict.fromkeys(key.sql for key in keys))
             having = f" ⟦having {self.aggregate(inner, 'small')} > {self.value('small')}¦⟧" if self.chance(0.2) else ""
             return (

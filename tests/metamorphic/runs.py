@@ -265,4 +265,8 @@ class Run:
 
 def _category(outcome: Outcome) -> str:
     count = outcome.tag.rpartition(" ")[2]
-    return outcome.sqlstate or ("no rows" if count == "0" else "rows" if count.isdigit() else "done")
+    if outcome.sqlstate:
+        return outcome.sqlstate
+    if count == "0":
+        return "no rows"
+    return "rows" if count.isdigit() else "done"

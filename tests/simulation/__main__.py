@@ -41,8 +41,14 @@ def main() -> int:
     if arguments.story:
         print(run_story(arguments.story, SEED if arguments.seed is None else arguments.seed))
         return 0
-    plan = replace(ONE_REGION if arguments.region else SQL if arguments.sql else Plan(), seconds=Plan.seconds)
-    plan = SCALE_OUT if arguments.scale_out else plan
+    if arguments.scale_out:
+        plan = SCALE_OUT
+    elif arguments.region:
+        plan = replace(ONE_REGION, seconds=Plan.seconds)
+    elif arguments.sql:
+        plan = replace(SQL, seconds=Plan.seconds)
+    else:
+        plan = Plan()
     plan = plan if arguments.seconds is None else replace(plan, seconds=arguments.seconds)
     if arguments.seed is not None:
         result = run_seed(arguments.seed, plan)

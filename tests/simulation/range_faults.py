@@ -52,7 +52,10 @@ class RangeFaults:
         build = StorageNode._build
 
         async def watched_build(storage: StorageNode, bounds: Bounds) -> None:
-            kind = "split" if storage._covering(bounds) else "merge" if storage._pieces(bounds) else "copy"
+            if storage._covering(bounds):
+                kind = "split"
+            else:
+                kind = "merge" if storage._pieces(bounds) else "copy"
             builder, is_building = storage._record.name, [True]
             self._cluster.trace(builder, f"starts a {kind} of {bounds}")
             holders = [one.node for each in storage.range_map.overlapping(*bounds) for one in each.replicas]

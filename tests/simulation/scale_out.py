@@ -354,14 +354,17 @@ class ScaleOut:
         self._processes[node.name] = node.process
         path = self.disks.path(node.name, node.incarnation)
         path.mkdir(exist_ok=True)
-        is_member = node in self.cluster.nodes
+        if node in self.cluster.nodes:
+            role = "journal"
+        else:
+            role = "frontend" if node.serves_sql else "storage"
         config = Config.of(
             data_directory=str(path),
             node_id=node.number,
             node_name=node.name,
             cluster=self.cluster.settings.cluster,
             region=region,
-            roles=("journal",) if is_member else ("frontend",) if node.serves_sql else ("storage",),
+            roles=(role,),
             members=tuple(MemberSetting(each.name, each.name, 1, each.witness) for each in self.cluster.members),
             peer_host=node.name,
             peer_port=1,

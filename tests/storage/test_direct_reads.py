@@ -56,13 +56,12 @@ class Host:
     def commit(self, rows: dict[bytes, bytes], between: Callable[[], None] | None = None) -> None:
         """Commit rows, of which b"" deletes one. With `between`, stage them, and call that before the commit."""
         before, number = self.states[-1], len(self.states)
-        writes: list[Write] = [
-            (key, make_patch(row, before[key]), WriteKind.UPDATE if row else WriteKind.DELETE)
-            if key in before
-            else (key, row, WriteKind.INSERT)
-            for key, row in sorted(rows.items())
-            if row or key in before
-        ]
+        writes: list[Write] = []
+        for key, row in sorted(rows.items()):
+            if key in before:
+                writes.append((key, make_patch(row, before[key]), WriteKind.UPDATE if row else WriteKind.DELETE))
+            elif row:
+                writes.append((key, row, WriteKind.INSERT))
         event = Event(number, number, number, (0, "", ""), [], [], 0, False, [], False, writes)
         if between is None:
             self.main.apply([event])

@@ -190,7 +190,10 @@ def test_wrong_value_in_the_file(key: str, file: Path) -> None:
 @pytest.mark.parametrize("key", [key for key, value in WRONG_VALUES.items() if value != 7])
 def test_wrong_value_in_the_environment(key: str) -> None:
     value = WRONG_VALUES[key]
-    text = "a=127.0.0.1" if key == "members" else ",".join(value) if isinstance(value, list) else str(value)
+    if key == "members":
+        text = "a=127.0.0.1"
+    else:
+        text = ",".join(value) if isinstance(value, list) else str(value)
     with pytest.raises(ConfigError) as raised:
         load(None, {f"BOREAL_{key.upper()}": text}, {})
     assert f"BOREAL_{key.upper()}" in str(raised.value)

@@ -108,7 +108,8 @@ def random_changes(seed: int, count: int) -> list[Change]:
             changes.append(("T", table, None, None))
             continue
         old = None if operation == "I" else existing.pop(random_.choice(list(existing)))
-        new = None if operation == "D" else row(table, key if old is None else old[0])
+        new_key = key if old is None else old[0]
+        new = None if operation == "D" else row(table, new_key)
         if new is not None:
             existing[new[0]] = new
         changes.append((operation, table, old, new))

@@ -567,7 +567,12 @@ def test_verdicts_do_not_depend_on_what_is_removed_below_a_floor(window_us: int)
     for snapshot in range(0, 61, 5):
         running = Adjudicator(window_us=window_us)
         running.restore(events)
-        expected = Outcome.TOO_OLD if snapshot < 30 else Outcome.CONFLICT if snapshot < 40 else Outcome.COMMITTED
+        if snapshot < 30:
+            expected = Outcome.TOO_OLD
+        elif snapshot < 40:
+            expected = Outcome.CONFLICT
+        else:
+            expected = Outcome.COMMITTED
         for each in (running, *map(restarted, (0, 10, 30))):
             assert each.judge(Proposal(99, snapshot, writes), 61).outcome == expected
     assert asyncio.run(renew(restarted(30), Proposal(99, 20), None)) == 20

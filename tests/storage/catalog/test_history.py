@@ -65,10 +65,11 @@ def test_schema_at_every_snapshot(
     for position, (number, columns) in enumerate(changes, 1):
         oid = OID + number
         state = dict(states[-1])
-        kind = WriteKind.DELETE if columns is None else WriteKind.KEY_UPDATE if oid in state else WriteKind.INSERT
         if columns is None:
+            kind = WriteKind.DELETE
             state.pop(oid, None)
         else:
+            kind = WriteKind.KEY_UPDATE if oid in state else WriteKind.INSERT
             state[oid] = columns
         states.append(state)
         view.apply([catalog_event(position, oid, columns, kind)])

@@ -68,7 +68,10 @@ class History:
         for key in chance.sample(KEYS, chance.choice([1, 1, 2, 8])):
             is_row = key[: keys.PREFIX_LENGTH] in TABLES
             if chance.random() < 0.6:
-                kind = WriteKind.UPDATE if key in rows else WriteKind.INSERT if is_row else WriteKind.ENTRY_PUT
+                if key in rows:
+                    kind = WriteKind.UPDATE
+                else:
+                    kind = WriteKind.INSERT if is_row else WriteKind.ENTRY_PUT
                 if is_row or key not in rows:
                     writes.append((key, encode_row([key, len(cluster.events)]), int(kind)))
             elif key in rows:

@@ -223,9 +223,14 @@ CASES = [
 ]
 
 
+def marks_of(case: tuple[str, ...]) -> list[pytest.MarkDecorator]:
+    if case in QUICK:
+        return []
+    return [slow if case in SLOW else release]
+
+
 @pytest.mark.parametrize(
-    ("name", "folder", "pattern", "kind"),
-    [pytest.param(*case, marks=() if case in QUICK else slow if case in SLOW else release) for case in CASES],
+    ("name", "folder", "pattern", "kind"), [pytest.param(*case, marks=marks_of(case)) for case in CASES]
 )
 def test_damage_needs_no_operator(
     written: Path, tmp_path: Path, name: str, folder: str, pattern: str, kind: str

@@ -219,15 +219,12 @@ def check_aggregate(
     )
     casts = ", ".join(f"c{n}::{_sql(oid)}" for n, oid in enumerate(oids))
     call = f'pg_catalog."{proc.name}"({casts + " order by place" if oids else "*"})'
-    source = (
-        f"(values {values}) as v(place{', ' + columns if columns else ''})"
-        if rows
-        else (
-            "(select "
-            + ", ".join(["1", *("null::text" for _ in oids)])
-            + f" where false) as v(place{', ' + columns if columns else ''})"
-        )
-    )
+    alias = f"v(place{', ' + columns if columns else ''})"
+    if rows:
+        source = f"(values {values}) as {alias}"
+    else:
+        nulls = ", ".join(["1", *("null::text" for _ in oids)])
+        source = f"(select {nulls} where false) as {alias}"
     result = _texts(connection, f"select {call} from {source}", [cast(str, text) for row in rows for text in row])
     expected = result if isinstance(result, tuple) else result[0][0]
     implementation = AGGREGATES[signature]

@@ -310,7 +310,12 @@ def calls() -> Iterator[str]:
             for arguments in _drawn(signature, proc):
                 call = f'pg_catalog."{proc.name}"({arguments})'
                 # Three-way comparisons guarantee only the sign; statistics need only be non-negative.
-                yield f"sign({call})" if proc.name.endswith("cmp") else f"{call} >= 0" if "_stat_get_" in call else call
+                if proc.name.endswith("cmp"):
+                    yield f"sign({call})"
+                elif "_stat_get_" in call:
+                    yield f"{call} >= 0"
+                else:
+                    yield call
     yield from itertools.chain.from_iterable(INSTEAD.values())
 
 

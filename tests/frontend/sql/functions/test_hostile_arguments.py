@@ -387,7 +387,9 @@ def _calls(
         element = chance.choice(_ELEMENTS)
 
         def concrete(oid: int, element: int = element) -> int:
-            return element if oid in _ANY else type_by_oid(element).array if oid in _ANY_ARRAY else oid
+            if oid in _ANY:
+                return element
+            return type_by_oid(element).array if oid in _ANY_ARRAY else oid
 
         given = [concrete(oid) for oid in proc.argument_types]
         if not all(values.get(oid) for oid in given):
