@@ -1,7 +1,7 @@
 """Range scans of RocksDB at a snapshot.
 
 Scans run forward or backward. `MergedScan` combines one with staged writes (`storage.mvcc.staged_writes`), a write
-buffer or the version archive (`storage.mvcc.version_archive`). A scan returns rows in batches so that its caller can
+buffer or the history store (`storage.mvcc.history_store`). A scan returns rows in batches so that its caller can
 yield between them, and seeks past long runs of versions of one key.
 
 Hot path: `Scan.fetch` costs about 0.35 µs per visible row. Guarded by tests/storage/bench_storage.py.
@@ -20,7 +20,7 @@ from storage.cache.recent_writes import RecentVersions
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding.keys import successor
 from storage.encoding.versions import (
-    ARCHIVE_PREFIX,
+    HISTORY_PREFIX,
     LIMITED,
     SENTINEL,
     check,
@@ -55,7 +55,7 @@ class StagedLayer:
 
     Attributes:
         moved_to: Rows below this key have been moved to their final keys. SENTINEL means that all have; their versions
-            may then be archived and garbage-collected while earlier scans still read the layer.
+            may then be moved to the history store and garbage-collected while earlier scans still read the layer.
     """
 
     __slots__ = ("__weakref__", "_database", "_iterator", "commit_ts", "moved_to", "prefix")
@@ -95,7 +95,7 @@ class Scan:
     """A forward scan that returns batches. It sees the database as of its start, regardless of later writes.
 
     Its first iterator is the fastest kind, but can neither seek nor cross deleted keys. The second must be as old,
-    because versions may be archived or collected during the scan.
+    because versions may be moved to the history store or collected during the scan.
 
     Args:
         first_live_keys: Hints for skipping leading tombstones, which the scan uses and updates.
@@ -309,7 +309,7 @@ def pairs_from(iterator: Any, low: bytes, *, reverse: bool) -> Iterator[tuple[by
 class MergedScan:
     """A merge of two scans of the same key range. `upper` overrides `lower`, and its empty values hide their keys.
 
-    `upper` is a layer of staged writes, a transaction's write buffer, or the main key range over the version archive.
+    `upper` is a layer of staged writes, a transaction's write buffer, or the main key range over the history store.
 
     Args:
         lower, upper: Must return their keys in the same order.
@@ -428,7 +428,7 @@ class LayerScan:
                 if version is not None and version[0] > layer.commit_ts:
                     found[place] = key, version[1]
                 elif version is None and layer.moved_to == SENTINEL:
-                    found[place] = key, b""  # the row has since been deleted and its tombstone archived
+                    found[place] = key, b""  # deleted since, and the tombstone is in the history store
 
 
 class PinnedDatabase:
@@ -456,8 +456,8 @@ class PinnedDatabase:
         yield self._high, b""
 
 
-class ArchiveScan:
-    """A scan of archived (superseded) row versions that strips the archive's key prefix, for `MergedScan`."""
+class HistoryScan:
+    """A scan of the history store's superseded row versions that strips its key prefix, for `MergedScan`."""
 
     __slots__ = ("_scan", "done")
 
@@ -466,11 +466,11 @@ class ArchiveScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return up to `limit` more (key, value) pairs, with the archive's prefix removed from the keys.
+        """Return up to `limit` more (key, value) pairs, with the history store's prefix removed from the keys.
 
         A short or empty result does not mean that the scan has ended; check `done`.
         """
-        length = len(ARCHIVE_PREFIX)
+        length = len(HISTORY_PREFIX)
         found = [(key[length:], value) for key, value in self._scan.fetch(limit)]
         self.done = self._scan.done
         return found

@@ -26,7 +26,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.mvcc.logical_sizes import finish
 from storage.ranges.load import WRITES_PER_READ, LoadHistory
-from storage.ranges.placement import Copies, PlacementLimits, next_map
+from storage.ranges.placement import PlacementLimits, ReportedReplicas, next_map
 from storage.ranges.range_map import (
     DURABLE_EVENTS_MIN,
     DURABLE_KEY,
@@ -35,8 +35,8 @@ from storage.ranges.range_map import (
     NODE_PREFIX,
     RANGE_PREFIX,
     KeyRange,
-    MapFollower,
     RangeMap,
+    RangeMapCache,
     RangeReplica,
     StorageNodeRecord,
     range_name,
@@ -102,7 +102,7 @@ class Placer:
         self._next_transaction_id = next_transaction_id
         self._leads = leads
         self._limits = limits
-        self._map = MapFollower(view).current
+        self._map = RangeMapCache(view).current
         self._history = LoadHistory()
         self._waiting_replies: list[Reply] = []
         self._answering: asyncio.Task[None] | None = None
@@ -215,7 +215,7 @@ class Placer:
         """Describe all ranges and nodes from the latest reports, yielding after each range."""
         current, nodes = self._map(), self.nodes_overview()
         reports = {name: each for name, each in self._reports.items() if self._is_reachable(name)}
-        copies, newest = Copies(), max((each.map_position for each in reports.values()), default=0)
+        copies, newest = ReportedReplicas(), max((each.map_position for each in reports.values()), default=0)
         yield from copies.add(reports)
         names = _relation_names(self._view.catalogs) if current.ranges else {}
 
@@ -387,7 +387,11 @@ def _described(key_range: KeyRange | None) -> str:
 
 
 def _replica_overview(
-    key_range: KeyRange, replica: RangeReplica, copies: Copies, newest_position: int, reachable: Container[str]
+    key_range: KeyRange,
+    replica: RangeReplica,
+    copies: ReportedReplicas,
+    newest_position: int,
+    reachable: Container[str],
 ) -> ReplicaOverview:
     """Describe one replica. Its lag is known from any view that covers the range, and its load only from its own."""
     state: str = "leaving" if replica.is_leaving else replica.state

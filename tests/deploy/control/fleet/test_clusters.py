@@ -155,12 +155,12 @@ def test_a_cluster_that_wakes_plans_its_recent_statements(fleet: Fleet) -> None:
     assert len(processes) == 3
 
 
-def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
+def test_injected_faults_reach_nodes_proxies_and_hosts(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "CREATE TABLE t (id int)")
     fleet.sleep()  # new processes read the delays before they connect
     fleet.faults.set_wan(dict.fromkeys(SMALL_WAN, 60_000))
-    with fleet.connect(0, first) as direct, fleet.connect(1, first) as relayed:
+    with fleet.connect(0, first) as direct, fleet.connect(1, first) as proxied:
 
         def seconds_of(connection: psycopg.Connection[Any], statement: bytes) -> float:
             began = time.monotonic()
@@ -168,7 +168,7 @@ def test_injected_faults_reach_nodes_relays_and_hosts(fleet: Fleet) -> None:
             return time.monotonic() - began
 
         assert min(seconds_of(direct, b"INSERT INTO t VALUES (1)") for _ in range(10)) >= 0.06
-        assert min(seconds_of(relayed, b"") for _ in range(10)) >= 0.06
+        assert min(seconds_of(proxied, b"") for _ in range(10)) >= 0.06
         fleet.faults.set_wan(SMALL_WAN)
     fleet.faults.partition([2])
     until(lambda: f"host {fleet.name(2)} is silent" in fleet.status().problems)
@@ -195,7 +195,7 @@ def test_a_region_that_is_cut_off_refuses_logins_by_endpoint(fleet: Fleet) -> No
     assert fleet.run(0, first, "TABLE t") == []
 
 
-def test_a_relayed_session_outlives_the_restart_of_its_regions_only_node(fleet: Fleet) -> None:
+def test_a_proxied_session_outlives_the_restart_of_its_regions_only_node(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "CREATE TABLE t (id int)")
     lock = fleet.data(0) / "clusters" / first["identifier"] / "data" / "lock"
@@ -290,7 +290,7 @@ def test_strict_peers_refuse_each_others_tokens_but_share_a_url(fleet: Fleet) ->
     cluster_command(fleet.data(0), "delete", "strict", "--force")
 
 
-def test_http_is_relayed(fleet: Fleet) -> None:
+def test_http_is_proxied(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     fleet.run(0, first, "SELECT 1")
     witness, token = fleet.services[2].addresses, fleet.client().generate_db_connect_admin_auth_token(first["endpoint"])
@@ -359,13 +359,15 @@ def test_calls_on_different_hosts_are_serializable(fleet: Fleet) -> None:
 
 def test_keys_and_policies_reach_every_host(fleet: Fleet) -> None:
     first, second = fleet.pair()
-    key_id = json.loads(boreal("access-key", "create", "app", "--json", "--data", fleet.data(2)).split("\n")[0])["id"]
+    key_id = json.loads(
+        boreal("auth", "access-key", "create", "app", "--json", "--data", fleet.data(2)).split("\n")[0]
+    )["id"]
     until(lambda: fleet.services[1].keys.find(key_id))
     key = fleet.services[1].keys.find(key_id)
     assert key is not None
     fleet.connect(1, second, key=key).close()
     assert key.secret not in boreal("sql", "--data", fleet.data(0) / "clusters/system/data", "-c", "TABLE records")
-    boreal("access-key", "revoke", key_id, "--data", fleet.data(0))
+    boreal("auth", "access-key", "revoke", key_id, "--data", fleet.data(0))
     with pytest.raises(psycopg.OperationalError, match="access denied"):
         fleet.connect(1, second, key=key)
     deny = {"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnectAdmin", "Resource": "*"}
@@ -379,7 +381,7 @@ def test_keys_and_policies_reach_every_host(fleet: Fleet) -> None:
         fleet.connect(0, first | {"endpoint": first["endpoint"].replace(first["identifier"], "system")})
 
 
-def test_a_relayed_client_moves_large_values_and_cancels(fleet: Fleet) -> None:
+def test_a_proxied_client_moves_large_values_and_cancels(fleet: Fleet) -> None:
     first, _ = fleet.pair()
     with fleet.connect(2, first) as connection:
         assert connection.execute("SELECT %s::text", [text := "x" * 5_000_000]).fetchone() == (text,)
@@ -411,52 +413,52 @@ def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -
             asyncio.run(connect(*names))
 
 
-def _request_copies(fleet: Fleet, clients: list[Any]) -> list[dict[str, Any]]:
-    """Request a copy of a new pair. Only the second names its peer and has deletion protection."""
-    sources, copies = fleet.pair(), list[dict[str, Any]]()
+def _request_clones(fleet: Fleet, clients: list[Any]) -> list[dict[str, Any]]:
+    """Request a clone of a new pair. Only the second names its peer and has deletion protection."""
+    sources, clones = fleet.pair(), list[dict[str, Any]]()
     fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
     target = {"timestamp": time.time()}
     for dsql, source in zip(clients, sources, strict=True):
-        copies.append(
+        clones.append(
             dsql.create_cluster(
                 source={"pointInTime": {"sourceClusterIdentifier": source["identifier"], "target": target}},
-                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in copies]},
-                deletionProtectionEnabled=bool(copies),
+                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in clones]},
+                deletionProtectionEnabled=bool(clones),
             )
         )
-    return copies
+    return clones
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("is_named_by_user", [False, True])
-def test_every_host_takes_the_clients_of_a_copy_once_one_reports_it_active(
+def test_every_host_takes_the_clients_of_a_clone_once_one_reports_it_active(
     fleet: Fleet, is_named_by_user: bool
 ) -> None:
     clients = [fleet.client(EAST), fleet.client(OHIO)]
-    copies = _request_copies(fleet, clients)
-    token = clients[1].generate_db_connect_admin_auth_token(copies[1]["endpoint"])
-    addresses, user = fleet.services[2].addresses, f"admin.{copies[1]['identifier']}"
+    clones = _request_clones(fleet, clients)
+    token = clients[1].generate_db_connect_admin_auth_token(clones[1]["endpoint"])
+    addresses, user = fleet.services[2].addresses, f"admin.{clones[1]['identifier']}"
     by_user = partial(psycopg.connect, host=addresses.pg_address, port=addresses.pg_port, user=user, dbname="postgres")
     fleet.faults.set_wan(SMALL_WAN | {pair: delay for pair, delay in DISTANT_WAN.items() if 2 in pair})
     try:
-        peers = {"clusters": [copies[1]["arn"]]}
-        clients[0].update_cluster(identifier=copies[0]["identifier"], multiRegionProperties=peers)
-        while clients[1].get_cluster(identifier=copies[1]["identifier"])["status"] == "CREATING":
+        peers = {"clusters": [clones[1]["arn"]]}
+        clients[0].update_cluster(identifier=clones[0]["identifier"], multiRegionProperties=peers)
+        while clients[1].get_cluster(identifier=clones[1]["identifier"])["status"] == "CREATING":
             time.sleep(0.01)
-        with by_user(password=token) if is_named_by_user else fleet.services[2].connect(copies[1], token) as connection:
+        with by_user(password=token) if is_named_by_user else fleet.services[2].connect(clones[1], token) as connection:
             assert connection.execute("TABLE t").fetchall() == [(1,)]
     finally:
         fleet.faults.set_wan(SMALL_WAN)
 
 
 @pytest.mark.release
-def test_a_copy_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
+def test_a_clone_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
     clients = [fleet.client(EAST), fleet.client(OHIO)]
-    copies = _request_copies(fleet, clients)
+    clones = _request_clones(fleet, clients)
     clients[0].update_cluster(
-        identifier=copies[0]["identifier"], multiRegionProperties={"clusters": [copies[1]["arn"]]}
+        identifier=clones[0]["identifier"], multiRegionProperties={"clusters": [clones[1]["arn"]]}
     )
-    with contextlib.suppress(clients[0].exceptions.ValidationException):  # unless the copy has already finished
-        clients[0].delete_cluster(identifier=copies[0]["identifier"])
-    clients[1].get_waiter("cluster_active").wait(identifier=copies[1]["identifier"], WaiterConfig=QUICKLY)
-    assert fleet.run(1, copies[1], "TABLE t") == [(1,)]
+    with contextlib.suppress(clients[0].exceptions.ValidationException):  # unless the clone has already finished
+        clients[0].delete_cluster(identifier=clones[0]["identifier"])
+    clients[1].get_waiter("cluster_active").wait(identifier=clones[1]["identifier"], WaiterConfig=QUICKLY)
+    assert fleet.run(1, clones[1], "TABLE t") == [(1,)]

@@ -143,7 +143,7 @@ def test_a_backup_that_has_ended_is_noticed(
     url = f"http://127.0.0.1:{node.http_port}"
     assert ("boreal_backup_overdue", ()) not in scrape(node)
     target = tmp_path_factory.mktemp("backup")
-    subprocess.run([sys.executable, "-m", "deploy.cli", "backup", target, "--data", tmp_path], check=True)
+    subprocess.run([sys.executable, "-m", "deploy.cli", "data", "backup", target, "--data", tmp_path], check=True)
     found = scrape(node)
     assert found["boreal_backup_overdue", ()] == 0
     assert found["boreal_backup_timestamp_seconds", ()] == pytest.approx(time.time(), abs=60)
@@ -181,7 +181,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
         archiver=None,
         scrubber=SimpleNamespace(places=[]),
         retention=None,
-        local_gateways=None,
+        secondaries=None,
         memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),
         disk=SimpleNamespace(total_bytes=100, free_bytes=20, room_bytes=-5, seconds_until_full=None),
         is_ready=True,
