@@ -16,6 +16,7 @@ import psycopg
 import pytest
 
 from frontend.errors import SqlError
+from frontend.sql.system_catalog import object_names  # noqa: F401  # installs the name lookup of the reg* types
 from frontend.types.registry import TypeEntry, binary_decoder, text_decoder, text_encoder, type_by_name
 from tests.frontend.fake_context import FakeContext
 from tests.frontend.types.literals import INPUTS, STYLED
