@@ -112,16 +112,22 @@ class Rollout(Remotes):
         answers, findings = self.each(ask), {}
         self.facts = {name: facts for name, (facts, _) in answers.items()}
         self._key = next(filter(None, (facts.files[KEY_FILE] for facts in self.facts.values())), "")
+
+        # The package is needed only for an upgrade, and for the hosts that have no release or have not joined yet.
         needy = [name for name, facts in self.facts.items() if upgrade or not (facts.release and facts.files[KEY_FILE])]
         packages = dict.fromkeys(needy, describe(self._tarball())) if needy else {}
         for name, (facts, ahead_seconds) in answers.items():
             self._releases[name] = packages[name].name if name in packages else facts.release
             findings[name] = check_host(self._settings[name], facts, packages.get(name), ahead_seconds)
             findings[name] += map(Finding, self._conflicts(name))
+
+            # A running host cannot work with a release of another protocol, so hosts could not be replaced one by one.
             about = facts.files[PACKAGE_FILE] if needy and facts.is_active else ""
             if about and msgspec.json.decode(about, type=Package).protocol != packages[needy[0]].protocol:
                 advice = f"run `systemctl stop {UNIT}` on every host, and then `boreal fleet upgrade`"
                 findings[name].append(Finding(f"{facts.release} speaks another protocol; {FULL_STOP} ({advice})"))
+
+        # Hosts that are all running report their links themselves, in the fleet's status.
         if not all(facts.is_active for facts in self.facts.values()):
             for name, unreached in self.each(self._check_connectivity).items():
                 findings[name] += unreached
@@ -145,9 +151,19 @@ class Rollout(Remotes):
     def apply(self) -> None:
         """Carry out the plan, and write the clients' files. Raise RolloutError if the fleet's problems persist."""
         first = next(iter(self.remotes))
+
+        # Unpacking comes first, because it disturbs no running host if it fails.
         if lacking := [name for name, facts in self.facts.items() if self._releases[name] not in facts.releases]:
             tarball = self._tarball().read_bytes()
             self.each(lambda remote: remote.run(unpack_script(self._releases[remote.name]), tarball), lacking)
+
+        self._found_or_continue(first)
+        self._start_and_restart(first)
+        self._report(self._wait(first, lambda status: status.problems))
+        self._publish(first)
+
+    def _found_or_continue(self, first: str) -> None:
+        """Create or restore the fleet on the first host, unless a host has one. Record which fleet it is."""
         self._joined = [name for name, facts in self.facts.items() if facts.files[KEY_FILE]] or [first]
         if not self._key:
             self._install(first, self._releases[first], self._texts[first])
@@ -158,19 +174,32 @@ class Rollout(Remotes):
             self._key = self.remotes[first].run(f"cat {KEY_FILE}")
         elif self.backup:
             self._say(f"note: continuing the fleet that is on {self._joined[0]}; to start over, erase {DIRECTORY}")
+
+        # With the fingerprint, a later run notices another fleet's hosts, and founds no second fleet by mistake.
         self._kept.mkdir(0o700, parents=True, exist_ok=True)
         replace_file(self._kept / FINGERPRINT_NAME, _fingerprint(self._key).encode())
+
+    def _start_and_restart(self, first: str) -> None:
+        """Bring every host to its planned release and settings."""
+        # The fleet's hosts that are down start together, because they may need each other for a quorum. New hosts
+        # follow, since they can only join a running fleet.
         states = self.each(lambda remote: remote.run(f"systemctl is-active {UNIT} || true").strip())
         serving = [name for name, facts in self.facts.items() if states[name] == "active" and facts.files[KEY_FILE]]
         for names in (set(self._joined).difference(serving), self.facts.keys() - self._joined):
             self.each(lambda remote: self._change(remote.name), names)
         self._drain_predecessors(first)
+
+        # Serving hosts change one at a time. One that an interrupted run left unfinished goes first, because it may be
+        # the problem that the others would wait for.
         for name in sorted(serving, key=lambda each: not self.facts[each].files[UNFINISHED_FILE]):
             if self._must_start(name):
                 self._restart(name)
             elif self._changed(name):
                 self._write(name, self._texts[name])
-        for each in self._wait(first, lambda status: status.problems).hosts:
+
+    def _report(self, status: FleetStatus) -> None:
+        """Print the hosts' warnings, and what is left for the operator to do."""
+        for each in status.hosts:
             for warning in each.warnings:
                 self._say(f"warning: {each.host.address}: {warning}")
             if (each.host.address, each.host.port) not in self._addresses.values():
@@ -178,7 +207,6 @@ class Rollout(Remotes):
                 self._say(f"note: {each.host.address} is not in the inventory; to retire it, run `{drain}` on a host")
         if len(set(self._releases.values())) > 1:
             self._say("note: the hosts have different releases; run `boreal fleet upgrade`")
-        self._publish(first)
 
     def status(self, *names: str) -> FleetStatus:
         """Return the fleet's status from the first of these hosts that answers."""

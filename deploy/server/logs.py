@@ -88,8 +88,10 @@ class LimitedHandler(logging.StreamHandler[Any]):
         if hasattr(record, "address"):
             address = f"address {network_of(record.address) or 'unknown'}"
             return [(address, ADDRESS_BYTES_PER_SECOND), (_UNAUTHENTICATED, BYTES_PER_SECOND)]
+        if not self._process:
+            return []
         cluster = getattr(record, "facts", {}).get("cluster")
-        return [(f"cluster {cluster}" if cluster else self._process, BYTES_PER_SECOND)] if self._process else []
+        return [(f"cluster {cluster}" if cluster else self._process, BYTES_PER_SECOND)]
 
     def emit(self, record: logging.LogRecord) -> None:
         payers = [((name, record.name), rate) for name, rate in self._payers(record)]

@@ -99,18 +99,25 @@ class AdminHandlers:
             Path(path).unlink(missing_ok=True)
 
     async def _member(self, request: web.Request) -> web.Response:
+        """Carry out a `MemberOrder`, and answer with the reason if it is refused."""
         order = await self._decode_request(request, MemberOrder)
         if (replica := self._control.replica) is None or not self._control.cluster:
             return _answer(NO_JOURNAL if replica is None else ALONE)
         member = Member(order.name, order.host, order.port, voter=False, witness=order.witness)
         if order.change == "add" and not (order.name and order.host and 0 < order.port < 65536):
             return _answer("adding a member requires a name, a host and a port")
+
+        # A repeatable order may have succeeded before its answer was lost. A leader that is to lose its vote first
+        # hands over, and the caller then repeats the order to the new leader.
         await self._free_for_change(replica)
         if order.is_repeatable and replica.is_leader:
             if await self._is_committed(replica, order):
                 return _answer("")
             if order.change in ("demote", "remove") and order.name == replica.name:
                 await self._decided(lambda callback: replica.members.transfer(order.successor or None, callback))
+
+        # `confirm` can only succeed above. The other two checks keep a change from reducing the number of voters, or
+        # from removing the only replica of some rows.
         if order.change == "confirm":
             return _answer(f"{order.name} is not known to have caught up")
         if order.change == "demote" and order.successor not in replica.membership.configuration.voters:
@@ -122,6 +129,7 @@ class AdminHandlers:
                     f"{order.name} may be the last member that has the tables; first add another, or storage nodes "
                     "that serve every range, and make sure that the leader is not a witness"
                 )
+
         verdict = await self._decided(lambda callback: replica.members.change(Change(order.change), member, callback))
         if verdict is not None and verdict.outcome is not Outcome.COMMITTED:
             return self._refused(replica, verdict)

@@ -187,6 +187,8 @@ def read_listing(items: Iterable[Item], damaged: Collection[str] = ()) -> Listin
     Args:
         damaged: Objects that must not be used. A base snapshot is damaged if one of its manifests is among them.
     """
+    # Names alone tell what an object is, so nothing is downloaded. A large segment is stored in chunks, and a base
+    # snapshot is a folder of objects.
     segments, chunks, spare, shared = [], [], [], []
     wrong_times = []
     files: dict[str, list[Item]] = {}
@@ -207,6 +209,8 @@ def read_listing(items: Iterable[Item], damaged: Collection[str] = ()) -> Listin
             shared.append(item)
         elif kind in (BASES, RANGES):
             files.setdefault(group_of(item.name), []).append(item)
+
+    # A folder without a complete base snapshot is still being written, or was interrupted.
     bases = []
     remains: list[Item] = []
     for folder, found in files.items():
@@ -216,6 +220,8 @@ def read_listing(items: Iterable[Item], damaged: Collection[str] = ()) -> Listin
         else:
             bases.append(base)
 
+    # Chunks count only if they form a whole segment. The others, and damaged objects, are listed so that they can be
+    # pruned or repaired.
     joined = _join_chunks(chunks)
     used = {name for segment in joined for name in segment.chunks}
     spare += [chunk for chunk in chunks if chunk.name not in used]

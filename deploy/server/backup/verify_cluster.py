@@ -182,12 +182,16 @@ class _ClusterCheck:
         return self._replay
 
     def _compare(self, name: str, copies: dict[str, StorageView], replay: StorageView | None, position: int) -> None:
+        """Compare the replicas of one range with a replay, or else with each other, and report the result."""
+        # The replicas were copied at different times, so all views are first brought to the same position.
         views = [*copies.values(), *([replay] if replay is not None else [])]
         positions = [view.frontier.position for view in views]
         position = max(position, *positions)
         for batch in batches(self.events(min(positions), position)):
             for view in views:
                 view.apply(batch)
+
+        # A replay shows which replica is wrong. Without one, a difference between two replicas cannot be decided.
         report, count = self.report, len(self.report.problems)
         source = "a replay of the " + ("backup" if self._target is not None else "journal")
         first = next(iter(copies))
@@ -200,6 +204,7 @@ class _ClusterCheck:
                     report.problems.append(f"range {name}: {first} and {node} disagree on {_row(view, each)}")
                     report.is_undecided = True
             report.add_wrong(f"range {name} on {node}", wrong)
+
         if len(report.problems) == count:
             alone = "equal to each other" if len(copies) > 1 else "readable, with nothing to compare it with"
             verdict = f"equal to {source}" if replay is not None else alone

@@ -92,6 +92,7 @@ def save_finished(directory: Path, report: Report) -> None:
 
 def remarks(view: StorageView, before_us: int) -> Iterator[str]:
     """Name the current data that may still have values from before a timestamp. Erasure does not change it."""
+    # Dropping a column or an attribute changes only the catalog, and leaves the stored rows as they are.
     for catalog in view.catalogs.by_database.values():
         for table in catalog.all_of(Table):
             if any(column.dropped for column in table.columns):
@@ -105,6 +106,8 @@ def remarks(view: StorageView, before_us: int) -> Iterator[str]:
                     f"Type {catalog.database.name}.{catalog.objects[item.schema].name}.{item.name} has a dropped "
                     "attribute, whose values remain in the rows that were stored before."
                 )
+
+    # These system records are current data too, and have copied values out of rows.
     for name in sorted({failure.webhook for failure in failures_of(view)}):
         yield f"Webhook {name} has undelivered messages in sys.webhook_failures, which quote rows."
     for job, commit_ts in all_jobs(view.store, view.snapshot):

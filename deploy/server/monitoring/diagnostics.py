@@ -56,6 +56,7 @@ def problems_of(
         certificates: Expiry times by setting name, in seconds since the Unix epoch.
         backup: Status of this node's last backup, if there is one.
     """
+    # Diverged data, and whatever stops the node from serving, come first.
     for member in status.cluster.members if status.cluster is not None else ():
         if member.differs:
             yield f"{member.name} and this node have committed different transactions. {HistoryDiffers.next_step}"
@@ -64,6 +65,9 @@ def problems_of(
     yield from _of_space(status)
     if status.cluster is not None:
         yield from _of_connections(status.cluster, status.name)
+
+    # Slow disks and wrong clocks come next. Clock offsets are relative, so a host whose own clock is known to be wrong
+    # gets that one message.
     if status.disk_ms > DISK_MS_MAX:
         yield _of_disk("", status.disk_ms, status.name, status.cluster)
     if status.clock.host_ahead_us:
@@ -78,6 +82,24 @@ def problems_of(
                 "This host's clock differs from the other members' clocks by more than its error bound. Check its time "
                 "synchronization (chronyc tracking)."
             )
+
+    yield from _of_backups(status, backup)
+    yield from _of_certificates(certificates)
+
+    # The last two concern the workload, and not the node's health.
+    if status.refused_per_minute > REFUSED_PER_MINUTE_MAX:
+        yield (
+            f"{status.refused_per_minute} transactions on this node failed in the last minute because of write "
+            f"conflicts on {status.refused_for}. "
+            "Query sys.conflicts for the rows and the winning transactions."
+        )
+    if status.journal_held_by:
+        yield f"The journal is growing because old events cannot be removed. They are held by {status.journal_held_by}."
+
+
+def _of_backups(status: NodeStatus, backup: BackupRecord | None) -> Iterator[str]:
+    """Yield the problems of the archive and of the last backup."""
+    # The last backup may be the archive's own, so an archive that is behind is not reported a second time as overdue.
     if status.archive_error or (status.archive_lag_seconds or 0) > ARCHIVE_LAG_SECONDS_MAX:
         yield (
             f"The archive is {duration_text(status.archive_lag_seconds or 0)} behind: "
@@ -95,24 +117,22 @@ def problems_of(
             f"The archive is current, but grows more than it should: {status.archive_warning}. If the bucket forbids "
             "deletion, let its own rules expire old objects."
         )
-    for damage in backup.damage if backup is not None else ():
-        yield f"Damage in the backup has not been repaired: {damage}."
-    if backup is not None and (warning := key_warning(backup.target, backup.kms_keys, status.kms_key)):
-        yield f"{warning} This warning ends with the next backup after that."
+
+    if backup is not None:
+        for damage in backup.damage:
+            yield f"Damage in the backup has not been repaired: {damage}."
+        if warning := key_warning(backup.target, backup.kms_keys, status.kms_key):
+            yield f"{warning} This warning ends with the next backup after that."
+
+
+def _of_certificates(certificates: Mapping[str, float]) -> Iterator[str]:
+    """Yield a problem for each certificate that has expired, or soon will."""
     for setting, ends_at in certificates.items():
         days = (ends_at - time.time()) / DAY_SECONDS
         if days <= 0:
             yield f"The certificate in {setting} expired {-days:.0f} days ago. Renew it and reload the node."
         elif days < CERTIFICATE_DAYS_MIN:
             yield f"The certificate in {setting} expires in {days:.0f} days. Renew it and reload the node."
-    if status.refused_per_minute > REFUSED_PER_MINUTE_MAX:
-        yield (
-            f"{status.refused_per_minute} transactions on this node failed in the last minute because of write "
-            f"conflicts on {status.refused_for}. "
-            "Query sys.conflicts for the rows and the winning transactions."
-        )
-    if status.journal_held_by:
-        yield f"The journal is growing because old events cannot be removed. They are held by {status.journal_held_by}."
 
 
 def fills_disk(journal_bytes: int, free_bytes: int, total_bytes: int) -> bool:
@@ -121,9 +141,13 @@ def fills_disk(journal_bytes: int, free_bytes: int, total_bytes: int) -> bool:
 
 
 def _of_space(status: NodeStatus) -> Iterator[str]:
+    """Yield the problems with disk space, on this node and on the other members."""
     room, seconds = status.disk_room_bytes, status.disk_full_in_seconds
     if status.writes_refused:
         yield f"Writes are refused, because too little disk space is left. {_FREE_SPACE}"
+
+    # A disk that is not full yet is reported if little room is left, or if it will be full soon. That forecast counts
+    # only once the trend has lasted, so that a short burst of writes raises no alarm.
     if room == 0 and status.disk_total_bytes:
         yield (
             f"The disk is full: {status.disk_free_bytes >> 20} MB are free, {(status.disk_reserve_bytes or 0) >> 20} "
@@ -134,9 +158,12 @@ def _of_space(status: NodeStatus) -> Iterator[str]:
         if is_low(room, status.disk_total_bytes) or (is_soon and status.disk_trend_seconds >= DISK_TREND_SECONDS_MIN):
             when = "" if seconds is None else f", which last {duration_text(seconds)} at the recent rate"
             yield f"The disk is filling up: {room >> 20} MB are left{when}. {_FREE_SPACE}"
+
     for member in status.cluster.members if status.cluster is not None else ():
         if member.is_disk_full and member.name != status.name:
             yield f"The disk of {member.name} is full. {_FREE_SPACE}"
+
+    # History gets a share of the disk. These warnings come before the node gives up its oldest part.
     if status.journal_fills_disk:
         yield UNLIMITED_JOURNAL
     if status.journal_percent > HISTORY_PERCENT_MAX:
@@ -182,9 +209,11 @@ def duration_text(seconds: float) -> str:
     if seconds < 120:
         return f"{seconds:.0f} seconds"
     hours = seconds / 3600
-    return (
-        f"{seconds / 60:.0f} minutes" if hours < 2 else f"{hours:.0f} hours" if hours < 48 else f"{hours / 24:.0f} days"
-    )
+    if hours < 2:
+        return f"{seconds / 60:.0f} minutes"
+    if hours < 48:
+        return f"{hours:.0f} hours"
+    return f"{hours / 24:.0f} days"
 
 
 def offset_text(ahead_us: int) -> str:

@@ -750,17 +750,23 @@ class NodeMetrics(Collector):
 
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
         """Yield the current value of every metric that applies to the node."""
+        # Secondary processes report their own samples, each under (metric name, label values).
         others: defaultdict[str, list[tuple[tuple[str, ...], float]]] = defaultdict(list)
         for samples in self._node.secondaries.samples() if self._node.secondaries is not None else ():
             for key, number in samples.items():
                 others[key[0]].append((key[1:], number))
+
         for kind, name, text, read, labels, combine in self._metrics:
             if (value := read(self._node)) is None:
                 continue
+
+            # Only a metric with `combine` includes them. The others describe the node as a whole.
             series = _series(value)
             if combine is not None:
                 for key, number in others[name]:
                     series[key] = combine(series.get(key, 0), number)
+
+            # A histogram's series are its buckets, by upper bound, and its sum.
             if kind == "histogram":
                 total = series.pop(("sum",))
                 buckets = [(bound, count) for (bound,), count in series.items()]

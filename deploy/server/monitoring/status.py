@@ -223,6 +223,7 @@ def render(status: NodeStatus) -> RenderableType:
 
     from deploy.server.text_tables import table
 
+    # Every field that has a value is listed, so a new field needs no code here.
     facts = Table(show_header=False, box=None, pad_edge=False)
     facts.add_column(no_wrap=True)
     facts.add_column(overflow="fold")
@@ -232,11 +233,14 @@ def render(status: NodeStatus) -> RenderableType:
             facts.add_row(_label(name), decimal(value) if name.endswith("_bytes") else _shown(value))
     for place in status.scrub:
         facts.add_row(f"{place.place} last read in full", scrub_text(place))
+
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
     storage = _storage_tables(status.storage) if status.storage is not None else []
     cluster = status.cluster
     if cluster is None:
         return Group(*problems, facts, *storage)
+
+    # A member adds its cluster's fields to the same list. The members get a table, whose roles show the leader.
     for name in cluster.__struct_fields__:
         if name not in ("members", "leader"):
             facts.add_row(_label(name), _shown(getattr(cluster, name)))
@@ -256,6 +260,7 @@ def render(status: NodeStatus) -> RenderableType:
 
 
 def _storage_tables(storage: Overview) -> list[RenderableType]:
+    """Render the table of storage nodes and the table of ranges."""
     from rich.filesize import decimal
     from rich.text import Text
 
@@ -266,7 +271,10 @@ def _storage_tables(storage: Overview) -> list[RenderableType]:
 
     nodes = table("name", "region", "address", "state", "replicas", "size", "disk free", "load", title="storage nodes")
     for node in storage.nodes:
-        state = "unreachable" if not node.is_reachable else "draining" if node.is_draining else "up"
+        if not node.is_reachable:
+            state = "unreachable"
+        else:
+            state = "draining" if node.is_draining else "up"
         nodes.add_row(
             node.name,
             node.region,
@@ -277,11 +285,14 @@ def _storage_tables(storage: Overview) -> list[RenderableType]:
             size(node.disk_free_bytes),
             "unknown" if node.load is None else f"{node.load:,.0f}/s",
         )
+
+    # Only some ranges fit, so those with a replica that is not serving come first.
     shown = sorted(storage.ranges, key=lambda each: all(one.state == "serving" for one in each.replicas))[:RANGES_SHOWN]
     more = f", {len(shown)} of {len(storage.ranges)} (sys.ranges has all)" if len(shown) < len(storage.ranges) else ""
     ranges = table("name", "begins in", "size", "replicas", title=f"ranges{more}")
     for each in shown:
         replicas = (one.node if one.state == "serving" else f"{one.node} ({one.state})" for one in each.replicas)
+        # A range's lowest key is in no table if it is the lowest of all keys, or if its table has been dropped.
         begins_in = each.begins_in or ("(first range)" if each is storage.ranges[0] else "(dropped table)")
         ranges.add_row(each.name, Text(begins_in), size(each.size_bytes), ", ".join(replicas))
     return ["", nodes, "", ranges]

@@ -187,9 +187,12 @@ class ArchivedLog:
         self, position: int, after: RecordBoundary | None = None, *, read_bytes: int = RECORDS_BYTES
     ) -> Iterator[LocatedRecord]:
         """Yield `EventLog.records`."""
+        # The local log is tried first. Where it no longer has the position, one segment of the archive is read, and
+        # then the local log again. The two can overlap, so `lsn` keeps a record from being yielded twice.
         lsn = after.lsn if after is not None else 0
         while True:
             try:
+                # A boundary in the archive means nothing to the local log.
                 is_local = after is not None and after.sequence != _ARCHIVED
                 for each in self._local.records(position, after if is_local else None, read_bytes=read_bytes):
                     if each.place.lsn > lsn:
@@ -199,6 +202,8 @@ class ArchivedLog:
             except IndexError:
                 if (log := self._fetch("position", position)) is None:
                     raise
+
+            # The boundaries are marked, because the caller may resume from one of them.
             for each in log.records(position, log.boundary_near(lsn) if lsn else None, read_bytes=read_bytes):
                 if each.place.lsn > lsn:
                     lsn = each.place.lsn

@@ -114,13 +114,12 @@ def load_access(config: Config, peers: tuple[PeerEndpoint, ...] = ()) -> AuthCon
     """
     rules = _require_valid(f"hba_file {config.access.hba_file}", read_rules(config))
     for rule in rules:
-        needs = (
-            "token_keys_file"
-            if rule.method == "token"
-            else "tls_client_ca_file"
-            if "clientcert" in rule.options
-            else ""
-        )
+        if rule.method == "token":
+            needs = "token_keys_file"
+        elif "clientcert" in rule.options:
+            needs = "tls_client_ca_file"
+        else:
+            needs = ""
         if needs and not getattr(config.access, needs):
             raise ConfigError(f"hba_file {config.access.hba_file}: line {rule.line} needs the setting {needs}")
         if rule.method == "peer" and config.access.hba_file:

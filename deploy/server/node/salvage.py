@@ -228,6 +228,8 @@ class _Salvage:
 
     def best_tables(self) -> _Tables:
         """Return the newest tables that can be made. Raises SalvageError."""
+        # Each set of tables is checked, and brought forward with the readable events. The empty name stands for a
+        # replay of the journal from its start.
         sound, damaged = list[_Tables](), list[Path]()
         for name in (REBUILT_NAME, VIEW_NAME, REPLACED_NAME, BASE_NAME, ""):
             path = self._copy_tables(name) if name else self._scratch / "replayed"
@@ -240,9 +242,14 @@ class _Salvage:
             except CorruptData as error:
                 self._note_damage(error)
                 damaged += [path] if name else []
+
+            # Tables that reach the last known position end the search. A rebuilt view does not, because the storage
+            # view has yet to be opened, and may know a later position.
             if sound and name != REBUILT_NAME and sound[-1].frontier.position >= self._last_known > 0:
                 break
 
+        # A damaged view may be newer than every sound one. Its readable keys are then used, and the gaps are filled
+        # from the best sound tables.
         best = older = max(sound, key=lambda each: each.frontier.position, default=_Tables(Path(), Frontier(0, 0)))
         for path in damaged:
             if stored_frontier(path).position > best.frontier.position:
@@ -278,6 +285,14 @@ class _Salvage:
             return tables
 
     def _describe_losses(self, best: _Tables, older: _Tables, lacking: set[int]) -> None:
+        """Add to the result a sentence about each thing that the saved tables lack, or may lack.
+
+        Args:
+            older: The sound tables from which the gaps in `best` were filled. Their position is 0 if there are none.
+            lacking: The storage IDs of the tables that have lost rows with unreadable large values.
+        """
+        # Transactions are certainly missing if a file mentions a later position. They may be missing unless both logs
+        # are sound and end at this position.
         losses, (position, commit_ts, _) = self._result.losses, best.frontier
         after = f"after position {position} ({exact_time(commit_ts)})"
         if self._last_known > position:
@@ -288,6 +303,7 @@ class _Salvage:
         if any(best.path.name.startswith(name) for name in self._relisted):
             losses.append("The list of table files was lost. If one of them is lost too, rows are missing or outdated.")
 
+        # The key ranges that could not be read are reported by the names of the tables in them.
         fate = "are missing"
         if older.frontier.position:
             fate = f"are as of position {older.frontier.position} ({exact_time(older.frontier.commit_ts)}), or missing"
@@ -302,6 +318,7 @@ class _Salvage:
                         losses.append(f"Some rows of {name} are missing, because their large values could not be read.")
                 if _has_gap(best.gaps, keys.large_objects_prefix(catalog.database.oid)):
                     losses.append(f"If there were large objects {where}, some parts could not be read, and {fate}.")
+
         self._has_losses_in_tables = bool(best.gaps or lacking)
         if losses and (address := archive_of(self._source)):
             losses.append(f"The archive {address} may have more; see `boreal data restore --help`.")

@@ -568,15 +568,20 @@ class Node:
 
     def status(self) -> NodeStatus:
         """Return the status of this node, without the ranges."""
-
         config, node, services = self.config, self.config.node, self.services
         backup, views = read_record(self._context.directory), self.journal.range_views or [*filter(None, [self.view])]
+        if services is not None:
+            node_id = services.backend.node_id  # A gateway leases its ID, so the settings do not have it.
+        else:
+            node_id = node.node_id if node.is_member else 0
+
+        # Fields that only some kinds of node have start empty here, and the node's parts fill them in below.
         status = NodeStatus(
             ready=self.is_ready,
             draining=self._draining,
             leader=False,
             name=node.name,
-            node_id=services.backend.node_id if services is not None else node.node_id if node.is_member else 0,
+            node_id=node_id,
             region=node.region,
             roles=node.roles,
             kind=node.kind,
@@ -595,6 +600,7 @@ class Node:
             scrub=self.scrubber.places,
             clock=self.journal.clock_report(),
         )
+
         disk = self.disk
         status.disk_room_bytes, status.disk_reserve_bytes = max(disk.measure(), 0), disk.reserve_bytes
         status.disk_total_bytes, status.disk_free_bytes = disk.total_bytes, disk.free_bytes
@@ -604,12 +610,16 @@ class Node:
             if part is not None:
                 part.describe(status)
         status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
+
+        # The problems are derived from the fields, so they come after them.
         status.problems = [
             *encryption_problems(config.encryption),
             *scrub_problems(status.scrub),
             *problems_of(status, certificate_expiry_times(config), backup),
         ]
         status.problems += self.memory.problems()
+
+        # The sessions of secondary processes belong to this node too.
         if self.secondaries is not None:
             status.sessions += round(total(self.secondary_samples(), "boreal_sessions"))
             status.transactions_open += round(total(self.secondary_samples(), "boreal_transactions_open"))

@@ -87,7 +87,12 @@ def import_database(
         progress_bars=progress_bars,
     )
     try:
-        (run.check_only if check else run.abort if abort else run.run)(options)
+        if check:
+            run.check_only(options)
+        elif abort:
+            run.abort(options)
+        else:
+            run.run(options)
     except psycopg.Error as error:
         context = f" ({error.diag.context.splitlines()[-1]})" if error.diag.context else ""
         hint = f"Correct this, and run the command again. {'' if check else _SLOT}".rstrip()

@@ -48,7 +48,8 @@ def load(name: str | None, workload: str, users: int, seconds: int | None, web: 
     if target.find_places is None:
         Client(target).close()  # It explains a failure, and refuses a PostgreSQL server that the user has not named.
     places = {place: _parameters(each) for place, each in target.places().items()}
-    seconds = (0 if web else 60) if seconds is None else seconds
+    if seconds is None:
+        seconds = 0 if web else 60
     # The target has all of libpq's variables that apply. Any other could redirect the connections.
     environment = {variable: value for variable, value in os.environ.items() if not variable.startswith("PG")}
     environment["LOAD_ARGUMENTS"] = json.dumps([places, workload, users, seconds, web])

@@ -32,8 +32,9 @@ def check(data: Path) -> None:
             _check(data)
     except (BorealError, OSError) as error:
         click.echo(error)
-        is_temporary = isinstance(error, Removed)
-        sys.exit(os.EX_DATAERR if isinstance(error, CorruptData) else os.EX_TEMPFAIL if is_temporary else 1)
+        if isinstance(error, CorruptData):
+            sys.exit(os.EX_DATAERR)
+        sys.exit(os.EX_TEMPFAIL if isinstance(error, Removed) else 1)
 
 
 def _check(data: Path) -> None:

@@ -64,6 +64,9 @@ class NetChanges:
     def add(self, old: StreamedValues | None, new: StreamedValues | None) -> int:
         """Record a change, and return the number of characters that had to be read from Boreal for it."""
         fetched_size = 0
+
+        # An update is a delete and an insert. If the old row is itself still waiting to be inserted, the two cancel
+        # out. Otherwise its values are known only in a table without a key, where the whole row serves as one.
         if old is not None:
             key = _known([old[position] for position in self._key])
             if (pending := self._inserted.get(key)) is not None:
@@ -73,11 +76,14 @@ class NetChanges:
             else:
                 self._deleted[key] += 1
                 before = None if self._table.key else key
+
+            # The source leaves out large values that an update has not changed. They are taken from the old row.
             if new is not None and Unchanged.VALUE in new:
                 if before is None:
                     before = self._fetch(key)
                     fetched_size = sum(len(each or "") for each in before)
                 new = [was if now is Unchanged.VALUE else now for was, now in zip(before, new, strict=True)]
+
         if new is not None:
             row = _known(new)
             self._inserted.setdefault(tuple(row[position] for position in self._key), []).append(row)

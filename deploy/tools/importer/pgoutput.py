@@ -130,8 +130,12 @@ def decode(data: bytes) -> Message | None:
     if kind in b"IUD":
         first, end = _values(data, at + 5)
         old = None if kind == b"I" else first
-        # An update has the old row first, unless its key is that of the new row.
-        new = None if kind == b"D" else first if end == len(data) else _values(data, end + 1)[0]
+        if kind == b"D":
+            new = None
+        elif end == len(data):
+            new = first
+        else:  # An update has the old row first, unless its key is that of the new row.
+            new = _values(data, end + 1)[0]
         return Change(_INT32(data, at)[0], old, new, len(data))
     if kind == b"B":
         return Begin(_INT64(data, at)[0])

@@ -167,6 +167,8 @@ def _make_plan(options: Options, origin: Session, target: Session) -> tuple[Plan
         "set them with ALTER DATABASE before the application starts.",
         *[name for name, setting in default_settings(options.source).items() if ours.get(name) != setting],
     )
+
+    # The whole report is printed before any refusal, so that the user can correct everything in one round.
     for line in report.lines():
         options.say(line)
     if report.has(Severity.ERROR):
@@ -174,9 +176,14 @@ def _make_plan(options: Options, origin: Session, target: Session) -> tuple[Plan
     if report.has(Severity.UNSUPPORTED) and not options.skips_unsupported:
         hint = "Change or drop these objects on the source, or import the rest with --skip-unsupported."
         raise ImportFailure("Boreal does not support everything in the source; nothing was changed", hint)
+
+    # Indexes and constraints are created after the rows. Checking a foreign key is a join, whose plan needs statistics,
+    # so ANALYZE comes before the first one.
     later = [each for each in report.definitions if each.follows_rows]
     first_key = next((number for number, each in enumerate(later) if each.kind == "FK CONSTRAINT"), len(later))
     later.insert(first_key, Definition("STATISTICS", "of all tables", "ANALYZE"))
+
+    # The plan records the source's definitions, by which a later run notices schema changes, and what was left out.
     plan = Plan(
         name=f"{PREFIX}_{secrets.token_hex(4)}",
         source=source.identify(options.source),

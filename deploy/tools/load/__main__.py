@@ -180,7 +180,10 @@ class CheckedUser(SqlUser):
 
     def _report(self, kind: str, name: str, began: float, error: psycopg.Error | None) -> None:
         place = self._place
-        place.outcomes["retried" if kind == "RETRY" else "failed" if error else "committed"] += 1
+        if kind == "RETRY":
+            place.outcomes["retried"] += 1
+        else:
+            place.outcomes["failed" if error else "committed"] += 1
         super()._report(kind, f"{place.name}: {name}", began, error)
         if error:
             place.note_error(error)
@@ -223,15 +226,20 @@ def main(places: dict[str, dict[str, str]], workload: str, users: int, seconds: 
 
 
 def _finish(run: Run) -> None:
+    """Print each place's totals, check the data, and drop the tables. Exit with an error if the check fails."""
     echo()
     for place in run.places:
         place.end_pause()
         counts = ", ".join([f"{place.outcomes[each]:,} {each}" for each in ("committed", "retried", "failed")])
         pause = f"; at most {place.pause_seconds_max:.1f} s without a write" if place.pause_seconds_max else ""
         echo(f"{place.name}: {counts}{pause}" + f"\n  last error: {place.last_error}" * bool(place.last_error))
+
+    # After a failed check, the tables stay for an investigation.
     available = run.where_available(run.problems)
     if problems := [f"Error: in {name}, {each}." for name, found in available.items() for each in found]:
         sys.exit("\n".join([*problems, f"The schema {run.schema} was kept."]))
+
+    # Without an acknowledged write, a passed check would prove nothing.
     for place in run.places if run.acknowledged else ():
         verdict = f"all {run.acknowledged.total():,} acknowledged writes are there, and the totals agree"
         echo(f"Check in {place.name}: {verdict if place.name in available else 'skipped, because it is unavailable'}.")

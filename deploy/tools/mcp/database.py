@@ -298,6 +298,7 @@ class Session:
         self._exchange(sql, [_parse(sql)], 0, 0)
 
     def _exchange(self, sql: str, messages: Iterable[tuple[bytes, bytes]], rows_max: int, bytes_max: int) -> Result:
+        """Send messages and a Sync, and collect the replies up to ReadyForQuery. Raise Failure or StatementError."""
         result, error, kept_bytes = Result(), None, 0
         try:
             if self._call.is_aborted:
@@ -306,31 +307,37 @@ class Session:
             for kind, body in [*messages, (b"S", b"")]:
                 self._stream.write(kind + struct.pack("!i", len(body) + 4) + body)
             self._stream.flush()
+
+            # Every reply is read even after an error or a limit, so that the connection can be used again. Rows and
+            # notices share the limit in bytes.
             while (message := self._receive())[0] != b"Z":
                 kind, body = message
                 if kind in b"DN":
                     kept_bytes += len(body)
-                if kind == b"D":
+                if kind == b"D":  # DataRow
                     result.is_cut = len(result.rows) == rows_max or kept_bytes > bytes_max
                     if not result.is_cut:
                         result.rows.append(_row(body))
-                elif kind == b"T":
+                elif kind == b"T":  # RowDescription: each column has a name and 18 bytes, which include its type OID.
                     for name, oid in re.findall(rb"([^\0]*)\0.{6}(.{4}).{8}", body[2:], re.DOTALL):
                         result.columns.append(name.decode(errors="replace"))
                         result.type_oids.append(int.from_bytes(oid))
-                elif kind == b"C":
+                elif kind == b"C":  # CommandComplete
                     result.tag = body[:-1].decode()
-                elif kind == b"E":
+                elif kind == b"E":  # ErrorResponse
                     error = _report(body, sql)
                 elif kind == b"N" and len(result.notices) < NOTICES_MAX and kept_bytes <= bytes_max:
                     result.notices.append(str(_report(body, sql)["message"]))
-                elif kind in b"GH":
+                elif kind in b"GH":  # CopyInResponse, CopyOutResponse
                     raise Failure("COPY is not supported. Use SELECT or INSERT.")
         except (OSError, EOFError):
+            # A call is aborted by closing its socket. Otherwise, a server that closes it may have sent the reason
+            # first.
             if self._call.is_aborted:
                 seconds = self._call.database.timeout_seconds
                 raise Failure(f"The call was stopped at its time limit of {seconds:g} s.") from None
             raise Failure("The connection to the database was lost.", **error or {}) from None
+
         self.is_running, self.in_block = False, message[1] != b"I"
         if error is not None:
             raise StatementError("The database reported an error.", **error)

@@ -263,29 +263,43 @@ def _candidates(plan: PlanNode) -> list[str]:
         if "Schema" in node and "Relation Name" in node
     }
 
-    def scan_of(expression: exp.Expr) -> _Scan | None:
-        aliases = {column.table for column in expression.find_all(exp.Column)}
-        return scans.get(aliases.pop()) if len(aliases) == 1 else None
-
     for node in nodes:
         for name in ("Index Cond", "Filter", "Hash Cond", "Join Filter"):
             for condition in _conjuncts(node[name]) if name in node else ():
-                if not isinstance(condition, (exp.EQ, exp.Is, exp.Like, *_LOWER_BOUNDS, *_UPPER_BOUNDS)):
-                    continue
-                for own, other in (condition.this, condition.expression), (condition.expression, condition.this):
-                    if (scan := scan_of(own)) is None or scan is scan_of(other):
-                        continue
-                    parts = scan.joined if other.find(exp.Column) else scan.equal
-                    (parts if isinstance(condition, exp.EQ | exp.Is) else scan.bounded).append(_key_part(own))
+                _note_condition(scans, condition)
         for text in node.get("Sort Key", ()):
             for order in _parsed(text, exp.Ordered):
-                if (scan := scan_of(order.this)) is not None:
+                if (scan := _scan_of(scans, order.this)) is not None:
                     scan.ordered.append(_key_part(order.this))
+
+    # An expression can occur in several conditions, and several scans of a table can suggest the same index.
     keys = [
         (scan.table, list(dict.fromkeys(key))[:KEY_PARTS_MAX]) for scan in scans.values() for key in scan.index_keys()
     ]
     keys.sort(key=lambda each: len(each[1]))
     return list(dict.fromkeys(f"CREATE INDEX ASYNC ON {table} ({', '.join(key)})" for table, key in keys if key))
+
+
+def _note_condition(scans: dict[str, _Scan], condition: exp.Expr) -> None:
+    """Add each side of a comparison to the scan that could use an index on it."""
+    if not isinstance(condition, (exp.EQ, exp.Is, exp.Like, *_LOWER_BOUNDS, *_UPPER_BOUNDS)):
+        return
+    for own, other in (condition.this, condition.expression), (condition.expression, condition.this):
+        # An index cannot find the rows in which two of their own columns match.
+        if (scan := _scan_of(scans, own)) is None or scan is _scan_of(scans, other):
+            continue
+        if not isinstance(condition, exp.EQ | exp.Is):
+            scan.bounded.append(_key_part(own))
+        elif other.find(exp.Column):
+            scan.joined.append(_key_part(own))
+        else:
+            scan.equal.append(_key_part(own))
+
+
+def _scan_of(scans: dict[str, _Scan], expression: exp.Expr) -> _Scan | None:
+    """Return the scan that has all columns of an expression, or None. `scans` is by table alias."""
+    aliases = {column.table for column in expression.find_all(exp.Column)}
+    return scans.get(aliases.pop()) if len(aliases) == 1 else None
 
 
 def _nodes(node: PlanNode) -> Iterator[PlanNode]:

@@ -70,7 +70,10 @@ def _shorten(call: Call, value: object) -> JsonValue:
 
 def _lists(value: JsonValue) -> Iterator[list[JsonValue]]:
     """Yield the non-empty lists in a JSON value."""
-    if isinstance(value, list) and value:
+    if isinstance(value, dict):
+        for item in value.values():
+            yield from _lists(item)
+    elif isinstance(value, list) and value:
         yield value
-    for item in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
-        yield from _lists(item)
+        for item in value:
+            yield from _lists(item)
