@@ -143,8 +143,8 @@ def measure_rounds(query: Query, sides: list[Side], rounds: int) -> list[list[Ti
     return list(times.values())
 
 
-def main() -> None:
-    """Run the benchmark from the command line."""
+def _arguments() -> tuple[argparse.Namespace, list[Query]]:
+    """Parse the command line, and return it with the queries that it selects."""
     parser = argparse.ArgumentParser(description="queries of applications on PostgreSQL and Boreal side by side")
     parser.add_argument("--orders", type=int, default=ORDERS)
     parser.add_argument("--rounds", type=int, default=3, help="rounds per query; the lowest time is reported")
@@ -164,6 +164,12 @@ def main() -> None:
     queries = [query for query in QUERIES if arguments.only in f"{query.mapper} {query.name}"]
     if not queries:
         parser.error(f"no query has {arguments.only!r} in its name; the names are in loadtest/application_queries.py")
+    return arguments, queries
+
+
+def main() -> None:
+    """Run the benchmark from the command line."""
+    arguments, queries = _arguments()
     fill = partial(load, shop=Shop(arguments.orders))
     with (
         loaded_builds(arguments.against, fill)
@@ -178,6 +184,8 @@ def main() -> None:
         for query in queries:
             lines.append(Line(query.mapper, query.name, *map(lowest, measure_rounds(query, sides, arguments.rounds))))
             print(lines[-1], flush=True)
+
+    # Two builds of Boreal are compared by speed. Against PostgreSQL, the measure is CPU time.
     if arguments.against:
         speeds = [line.speed for line in lines]
         print(

@@ -182,6 +182,9 @@ def main() -> None:
         if given.against:
             servers.append(build_server(stack.enter_context(checkout(given.against)), "earlier"))
         targets = [stack.enter_context(server) for server in servers]
+
+        # Each step runs on every server in turn. Times are in µs per row, and ratios are to the first server,
+        # PostgreSQL.
         print(f"{'':38}", *[f"{target.name + ': CPU':>16} {'wall':>7} {'ratio':>6}" for target in targets])
         ratios, scale = [], 1e6 / given.rows
         began = [cpu_time_seconds(target.process) for target in targets]
@@ -193,6 +196,8 @@ def main() -> None:
                 for each, ratio in zip(times, ratios[-1], strict=True)
             ]
             print(f"{name:38}", *cells, flush=True)
+
+        # The whole run also includes the background work between the steps.
         print(f"{'median':38}", *[f"{statistics.median(column):31.1f}" for column in zip(*ratios, strict=True)])
         totals = [cpu_time_seconds(target.process) - start for target, start in zip(targets, began, strict=True)]
         print(f"{'whole run':38}", *[f"{total * scale:16.1f} {total / totals[0]:14.1f}" for total in totals])

@@ -130,6 +130,21 @@ def _measure(target: Target, program: Program, clients: int, seconds: int) -> tu
     return result, int(left) == int(right)
 
 
+def _compare(targets: tuple[Target, Target], program: Program, clients: int, arguments: argparse.Namespace) -> bool:
+    """Print the round with the median ratio. Return whether Boreal had right totals and no failure in every round."""
+    rounds = []
+    for _ in range(arguments.rounds):
+        (theirs, _), (ours, agrees) = [_measure(target, program, clients, arguments.seconds) for target in targets]
+        rounds.append((ours.tps / theirs.tps, theirs.tps, ours.tps, ours.failed, agrees))
+
+    ratio, reference, tps, _, _ = sorted(rounds)[len(rounds) // 2]
+    failed = sum(each[3] for each in rounds)
+    are_totals_right = all(each[4] for each in rounds)
+    verdict = "right" if are_totals_right else "WRONG"
+    print(f"{program.name:10} {clients:7} {reference:11.0f} {tps:8.0f} {ratio:6.2f} {failed:7}  {verdict}", flush=True)
+    return are_totals_right and not failed
+
+
 def main() -> int:
     """Run the benchmark from the command line and return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m loadtest.no_retry", description="programs that never retry")
@@ -148,21 +163,9 @@ def main() -> int:
             run("pgbench", target, "-i", "-q", "-s", str(arguments.scale))
         print(f"{'program':10} {'clients':>7} {'PostgreSQL':>11} {'Boreal':>8} {'ratio':>6} {'failed':>7}  totals")
         for program in PROGRAMS:
-            for clients in arguments.clients if not arguments.only or program.name in arguments.only else ():
-                rounds = []
-                for _ in range(arguments.rounds):
-                    (theirs, _), (ours, agrees) = [
-                        _measure(target, program, clients, arguments.seconds) for target in targets
-                    ]
-                    is_right = is_right and agrees and not ours.failed
-                    rounds.append((ours.tps / theirs.tps, theirs.tps, ours.tps, ours.failed, agrees))
-                ratio, reference, tps, _, _ = sorted(rounds)[len(rounds) // 2]
-                failed = sum(each[3] for each in rounds)
-                verdict = "right" if all(each[4] for each in rounds) else "WRONG"
-                print(
-                    f"{program.name:10} {clients:7} {reference:11.0f} {tps:8.0f} {ratio:6.2f} {failed:7}  {verdict}",
-                    flush=True,
-                )
+            if not arguments.only or program.name in arguments.only:
+                for clients in arguments.clients:
+                    is_right &= _compare(targets, program, clients, arguments)
     return 0 if is_right else 1
 
 

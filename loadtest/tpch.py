@@ -237,8 +237,7 @@ def run_during_writes(target: Target, scale: float, rate: int, seconds: int) -> 
             print(f"{len(times_ms) / seconds:.0f} {name} a second: median {median_ms:.1f} ms, p99 {p99_ms:.1f} ms")
 
 
-def main() -> None:
-    """Run the benchmark from the command line."""
+def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m loadtest.tpch", description="TPC-H on both servers")
     parser.add_argument("--scale", type=float, default=SCALE)
     parser.add_argument("--rounds", type=int, default=1, help="rounds per query; the lowest time is reported")
@@ -250,7 +249,12 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=30, help="duration of the run with --writes")
     parser.add_argument("--boreal-alone", action="store_true")
     parser.add_argument("--json", type=Path, help="also write the times to this file")
-    arguments = parser.parse_args()
+    return parser.parse_args()
+
+
+def main() -> None:
+    """Run the benchmark from the command line."""
+    arguments = _arguments()
     scale: float = arguments.scale
     found: dict[int, dict[str, float]] = {}
     missing = 0
@@ -265,31 +269,42 @@ def main() -> None:
         for query in TPCH_QUERIES:
             if arguments.only and query.number not in arguments.only:
                 continue
+
+            # The times are Boreal's and then PostgreSQL's, or None for a query that exceeded the time limit.
             times = [lowest(each) if each else None for each in measure_rounds(query, targets, scale, arguments.rounds)]
             line = f"{query.number:2} {query.name:35}"
             for each in times:
                 line += f" {each.processor:9.3f} {each.wall:9.3f}" if each else f" more than {SECONDS_MAX:9}"
             missing += times[0] is None
+
+            # Only a query that both servers finished has a ratio, and counts in the summary.
             if len(times) == 2 and times[0] is not None and times[1] is not None:
                 ours, theirs = times[0], times[1]
                 ratio = ours.processor / max(theirs.processor, 1e-3)
                 line += f" {ratio:7.1f} {ours.wall / theirs.wall:7.1f}"
                 found[query.number] = {"boreal": ours.processor, "postgresql": theirs.processor, "ratio": ratio}
+
             print(line, flush=True)
             if arguments.explain:
                 for target in targets:
                     explain(target, text(query, scale))
         if arguments.writes:
             run_during_writes(targets[0], scale, arguments.writes, arguments.seconds)
+
     if found:
-        ratios = [each["ratio"] for each in found.values()]
-        print(f"CPU time: median {statistics.median(ratios):.1f} times PostgreSQL's, worst {max(ratios):.1f}")
-        ours_sum, theirs_sum = (sum(each[name] for each in found.values()) for name in ("boreal", "postgresql"))
-        print(f"CPU time in all: {ours_sum:.2f} s and {theirs_sum:.2f} s, ratio {ours_sum / theirs_sum:.2f}")
+        _print_summary(found)
     if arguments.json:
         arguments.json.write_text(json.dumps(found, indent=1))
     if missing:
         sys.exit(f"{missing} took longer than {SECONDS_MAX} s")
+
+
+def _print_summary(found: dict[int, dict[str, float]]) -> None:
+    """Print the median, worst and total ratio of CPU times. `found` has the figures by query number."""
+    ratios = [each["ratio"] for each in found.values()]
+    print(f"CPU time: median {statistics.median(ratios):.1f} times PostgreSQL's, worst {max(ratios):.1f}")
+    ours_sum, theirs_sum = (sum(each[name] for each in found.values()) for name in ("boreal", "postgresql"))
+    print(f"CPU time in all: {ours_sum:.2f} s and {theirs_sum:.2f} s, ratio {ours_sum / theirs_sum:.2f}")
 
 
 if __name__ == "__main__":

@@ -90,9 +90,13 @@ def main() -> int:
     if not chosen:
         print("no statement has such a name; there are:", *(hostile.name for hostile in statements.ALL), sep="\n  ")
         return 2
+
+    # A statement gets at least `end_seconds` before the benchmark gives up on it, or that bound could not be checked.
     scale = statements.QUICK if given.quick else statements.FULL
     give_up_seconds = max(3.0 if given.quick else 15.0, given.end_seconds)
     limits = Limits(3.0 if given.quick else 20.0, give_up_seconds, given.wait_ms, given.end_seconds, given.memory_mib)
+
+    # The probes run throughout. The first line shows their latency without any hostile statement.
     rows = []
     with node(given.nodes) as tested:
         _fill(tested, scale)
@@ -104,6 +108,8 @@ def main() -> int:
                 row = measurement.measure(hostile)
                 rows.append(row)
                 print(shown(row), flush=True)
+
+    # The status is 1 if any statement broke a bound, so that a script can use the benchmark as a check.
     missed = [row for row in rows if row.faults]
     print(f"\n{len(rows) - len(missed)} of {len(rows)} statements keep all bounds")
     for row in missed:

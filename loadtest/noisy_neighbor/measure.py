@@ -222,7 +222,9 @@ class Measurement:
         connections = self._connect(hostile.sessions, 0)
         processes = ",".join(str(connection.info.backend_pid) for connection in connections)
         text = hostile.sql(self._scale)
-        parameters = None if hostile.simple_only else hostile.parameters() if hostile.parameters else ()
+        parameters = None  # This selects the simple query protocol.
+        if not hostile.simple_only:
+            parameters = hostile.parameters() if hostile.parameters else ()
         with closing(connect(self._node.target)) as watcher:
             self._probes.begin()
             for connection in connections:

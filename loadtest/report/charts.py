@@ -33,21 +33,29 @@ def draw(title: str, measurements: list[Measurement], path: Path) -> None:
     rows = range(len(measurements))
     ratios = [each.ratio for each in measurements]
     lows, highs = [min(each.ratios) for each in measurements], [max(each.ratios) for each in measurements]
+
+    # The logarithmic axis reaches at least from 0.5 to 2. A wide one has ticks only at powers of ten.
     left, right = min(0.5, *lows) / 1.15, max(2.0, *highs) * 1.15
     steps = (1, 2, 5) if right / left < 300 else (1,)
     ticks = [tick for power in range(-4, 5) for step in steps if left <= (tick := step * 10.0**power) <= right]
+
     with matplotlib.rc_context(STYLE):
         figure = Figure(figsize=(5, _ROW_INCHES * (len(rows) + 0.5)))
         axes = figure.add_axes((0, 0, 1, 1), xscale="log", xlim=(left, right), ylim=(len(rows) - 0.25, -0.75))
+
+        # A bar grows from 1, which is parity with PostgreSQL. Its whisker spans the ratios of the single rounds.
         colors = [_BETTER if ratio >= 1 else _WORSE for ratio in ratios]
         axes.barh(rows, [ratio - 1 for ratio in ratios], left=1, height=0.7, color=colors)
         axes.hlines(rows, lows, highs, color=_TEXT, linewidth=1.2)
         axes.plot(lows + highs, [*rows, *rows], "|", color=_TEXT, markersize=6)
         axes.axvline(1, color=_TEXT, linewidth=1.2)
+
+        # The names stand in the left margin, and the ratios in the right one.
         margin = axes.get_yaxis_transform()
         for row, each in enumerate(measurements):
             axes.text(-0.02, row, each.name, transform=margin, ha="right", va="center")
             axes.text(1.02, row, format_ratio(each.ratio), transform=margin, va="center")
+
         axes.set_xticks(ticks, [f"{tick:g}" for tick in ticks])
         axes.set_yticks([])
         axes.minorticks_off()
@@ -57,5 +65,7 @@ def draw(title: str, measurements: list[Measurement], path: Path) -> None:
         axes.spines[["left", "right", "top"]].set_visible(False)
         axes.set_title(title, fontweight="bold")
         axes.set_xlabel("Ratio to PostgreSQL (logarithmic). Above 1, Boreal is better.")
+
+        # Without a date, the same measurements give the same file.
         metadata = {"Date": None, "Creator": None, "Title": title, "Identifier": fingerprint(measurements)}
         figure.savefig(path, format="svg", transparent=True, bbox_inches="tight", metadata=metadata)

@@ -146,8 +146,7 @@ def servers() -> Iterator[tuple[Target, Target]]:
         yield Target("PostgreSQL", "127.0.0.1", port, server.process.pid), boreal
 
 
-def main() -> int:
-    """Run the benchmark from the command line and return the exit status."""
+def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m loadtest.tpcc", description="TPC-C on PostgreSQL and Boreal")
     parser.add_argument("--warehouses", type=int, default=1)
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 8])
@@ -158,10 +157,16 @@ def main() -> int:
     )
     parser.add_argument("--quick", action="store_true", help="small tables, one round of 2 s")
     parser.add_argument("--json", type=Path, help="also write the results to this file")
-    arguments = parser.parse_args()
+    return parser.parse_args()
+
+
+def main() -> int:
+    """Run the benchmark from the command line and return the exit status."""
+    arguments = _arguments()
     scale = Scale(arguments.warehouses)
     if arguments.quick:
         scale, arguments.seconds, arguments.rounds = QUICK, 2, 1
+
     cells, failures = [], 0
     with servers() as targets:
         for target in targets:
@@ -173,6 +178,8 @@ def main() -> int:
                 f"{target.name}: loading took {time.perf_counter() - began:.1f} s, {used:.1f} s of CPU time",
                 flush=True,
             )
+
+        # A cell is one kind of transaction alone (--each), or else the whole mix with one number of clients.
         print(HEADER)
         wanted = [(kind, arguments.clients[0]) for kind in KINDS] if arguments.each else []
         for kind, clients in wanted or [("all", clients) for clients in arguments.clients]:
@@ -180,6 +187,8 @@ def main() -> int:
             cells.append(cell)
             failures += failed
             print(cell, flush=True)
+
+        # Throughput counts only if the data still meets the specification's consistency conditions.
         for target in targets:
             with psycopg.connect(address(target), autocommit=True) as connection:
                 wrong = violated(connection)
