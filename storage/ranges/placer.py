@@ -387,7 +387,7 @@ def _described(key_range: KeyRange | None) -> str:
 
 
 def _replica_overview(
-    key_range: KeyRange,,
+    key_range: KeyRange,
     replica: RangeReplica,
     copies: ReportedReplicas,
     newest_position: int,
