@@ -12,16 +12,13 @@ import os
 import time
 import zlib
 from collections.abc import Generator, Iterator
-from functools import partial
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from journal import invariants
-from loadtest.target import free_ports
 from storage import optimizations
-from tests.fork_server import ForkedProcess
 from tests.oracle import Oracle
 from tests.server import Server
 from tests.tiers import FUZZ, SCALE_OUT, SECONDARY_PROCESS, SEED
@@ -111,21 +108,6 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
             if isinstance(value, Server) and value.log.exists():
                 report.sections.append((f"log of {name}", value.log.read_text(errors="replace")[-4000:]))
     return report
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _fork_cluster_nodes() -> Iterator[None]:
-    """Fork the nodes of a `LocalCluster` like those of a `Server`. `make fuzz` starts them normally.
-
-    Their ports are reserved, because a cluster of another test could take one while its node is not running.
-    """
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("deploy.server.sandbox.local_cluster._free_ports", free_ports)
-        if not FUZZ:
-            patch.setattr(
-                "deploy.server.sandbox.local_cluster._spawn", partial(ForkedProcess, has_sql=True, is_piped=False)
-            )
-        yield
 
 
 @pytest.fixture(scope="session")

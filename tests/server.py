@@ -25,6 +25,7 @@ import psycopg
 from loadtest.node_process import NodeProcess
 from loadtest.target import foreign_environment, free_port
 from tests.fork_server import ForkedProcess
+from tests.member import MEMBER, sets_fleet_settings
 from tests.portable import PORTABLE
 from tests.stopwatch import stopwatch
 
@@ -132,7 +133,10 @@ class Server(NodeProcess):
         if "workers" in self.settings:  # they start after the main process, and are not forked by the fork server
             self.ready_seconds_max = READY_SECONDS_MAX * (1 + int(self.settings["workers"]))
         self.log_offset = self.log.stat().st_size
-        return self._run([self.module, "start", *options], {**self.environment, **settings}, log)
+        arguments, variables = [self.module, "start", *options], {**self.environment, **settings}
+        if sets_fleet_settings(variables) and (self.checkout / "tests/member.py").exists():  # 0.2.0 accepts them
+            arguments.insert(0, MEMBER)
+        return self._run(arguments, variables, log)
 
     def _run(
         self, arguments: list[str], variables: dict[str, str], stderr: IO[bytes]

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from deploy.server.sandbox.faults import Delay, Wan
-from deploy.server.sandbox.local_cluster import LocalCluster
+from tests.local_cluster import LocalCluster
 
 SMALL_WAN: Wan = dict.fromkeys(itertools.combinations(range(9), 2), Delay(out_us=1000, back_us=2000, jitter_us=1000))
 DISTANT_WAN: Wan = dict.fromkeys(SMALL_WAN, Delay(out_us=30_000, back_us=50_000, jitter_us=2000))

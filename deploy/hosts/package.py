@@ -71,11 +71,11 @@ ln -sf /opt/boreal/current/systemd/tmpfiles.conf /etc/tmpfiles.d/boreal.conf
 for unit in /opt/boreal/current/systemd/*.service /opt/boreal/current/systemd/*.timer; do
     ln -sf "$unit" /etc/systemd/system/
 done
-for unit in boreal.service boreal@.service boreal-serve.service boreal-backup.service boreal-backup-expire.service; do
+for unit in boreal.service boreal-serve.service boreal-backup.service boreal-backup-expire.service; do
     mkdir -p "/etc/systemd/system/$unit.d"
     ln -sf /opt/boreal/current/systemd/sandbox.conf "/etc/systemd/system/$unit.d/"
 done
-for unit in boreal.service boreal@.service boreal-serve.service; do
+for unit in boreal.service boreal-serve.service; do
     ln -sf /opt/boreal/current/systemd/node.conf "/etc/systemd/system/$unit.d/"
 done
 ln -sf /opt/boreal/current/systemd/tenants.conf /etc/systemd/system/boreal-serve.service.d/

@@ -1,7 +1,7 @@
 """Certificates for clients and for mutual TLS between members (one CA per cluster, one certificate per node).
 
     boreal auth cert ca                       ca.pem, ca.key        keep the key off the nodes
-    boreal auth cert node n1 --host 10.0.0.1  n1.pem, n1.key        install together with ca.pem
+    boreal auth cert node n1 --host 10.0.0.1  n1.pem, n1.key        a single node's server certificate
     boreal auth cert client app               app.pem, app.key      authenticates a role; not valid for a member
     boreal auth cert token-key                token.pem, token.key  for `boreal auth token`
 

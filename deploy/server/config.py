@@ -7,7 +7,6 @@ unit. Within the program, the settings are grouped into sections, and code that 
 from __future__ import annotations
 
 import base64
-import contextlib
 import difflib
 import hashlib
 import ipaddress
@@ -26,7 +25,6 @@ from frontend.stream.destinations import ANYWHERE, Destinations
 from journal import system
 from journal.configuration import MEMBERS_MAX, Peer, split_host
 from journal.errors import BorealError
-from journal.proposals.transaction_ids import LEASED_NODES
 from storage import optimizations
 
 Role = Literal["journal", "storage", "frontend"]
@@ -76,45 +74,39 @@ class NodeSettings(msgspec.Struct, frozen=True):
     Attributes:
         data_directory: Directory for the journal and the storage view. It is created if missing, and only one node can
             use it at a time.
-        node_id: Number of this node, unique in the cluster and part of its transaction IDs. It must be the node's
-            position in `members` (starting at 1), or a larger number if the node is not listed there. Stateless
-            gateways lease the numbers from 512 to 767. They and storage nodes do not use this setting.
-        node_name: Name of the node in the cluster, in its certificate and in its log. Empty means `node-` followed by
-            `node_id`. It cannot be changed later.
-        cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.
-        generation: Increases when a cluster is restored or recovered, and is the same on all its nodes. Connections
-            from nodes of another generation are rejected. Unlike `cluster`, it does not affect clients' tokens.
-        region: Region of the node. Nodes with the same region share their row locks, so they should be close together.
+        node_id: Number of this node, which is part of its transaction IDs.
+        node_name: Name of the node in its log and status. Empty means `node-` followed by `node_id`. It cannot be
+            changed later.
+        cluster: Name of the database in its backups, its login tokens and its default `cluster_arn`.
+        generation: Distinguishes clusters of the same name. Connections from nodes of another one are rejected.
+        region: Region of the node, which appears in its status and in its default `cluster_arn`.
         zone: Availability zone of a storage node. A region keeps each range in two zones if it can. Empty means that
             its `peer_host` is a zone of its own.
         profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
             DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
-            limits. Use the same profile on every node.
+            limits.
         locale: Locale of the databases of a new cluster, like that of initdb: `C`, `C.UTF-8` or a name such as
             `de_DE.UTF-8`. Empty means `en_US.UTF-8`, or `C` with a dsql profile. The cluster's first DDL stores it, and
-            from then on it has no effect. Use the same locale on every node.
+            from then on it has no effect.
         extension_directory: Directory with the control files and scripts of extensions that consist only of SQL, for
-            CREATE EXTENSION. Their scripts can run as a superuser. Give every node that has clients the same files.
+            CREATE EXTENSION. Their scripts can run as a superuser.
         commit_failure_share: For testing retry code. The share, from 0 to 1, of writing transactions that fail at
             COMMIT with 40001. It is the default of the parameter `boreal.commit_failure_share`.
         roles: Roles of the node. All three make a full node, and `storage` with `frontend` a non-voting replica.
             `journal` alone makes a witness if `members` says so, and otherwise a member without tables. `storage` alone
             makes a storage node, and `frontend` alone a stateless gateway; these two are not members.
         processes: Number of processes that serve PostgreSQL clients, including the main one (see
-            docs/guides/scale-out.md). More than 1 requires Linux and the role `frontend`.
+            docs/guides/scale-out.md). More than 1 requires Linux.
         without_tables: Makes a node that has only the `journal` role and is not listed in `members` a member without
             tables, which may lead. Otherwise such a node is a witness.
-        members: The founding members, including this node if it is one. The list must be the same on every node. Empty
-            means a single node. A member that is not listed must be added with `boreal node member add` and gets its
-            data from the others.
-        joining: Set this if the node is listed in `members` but has lost its data directory. After the node has been
-            removed from the cluster and added again, it gets its data from the other members.
+        members: The founding members, including this node if it is one. Empty means a single node. A listed node's
+            `node_id` is its position in the list, starting at 1.
+        joining: The node gets its data from the other members, even if it is listed in `members`.
         peer_host, peer_port: Address and port at which this node listens for other nodes. Empty and 0 mean the values
             in `members`. A storage node or a gateway gives this address to the others, so they must reach it.
         peer_tls: `mutual` encrypts connections between members and authenticates both sides with certificates. `off`
             disables TLS and is allowed only on loopback addresses.
-        peer_ca_file, peer_certificate_file, peer_key_file: PEM files for TLS between members, created by `boreal auth
-            cert`.
+        peer_ca_file, peer_certificate_file, peer_key_file: PEM files for TLS between members.
     """
 
     data_directory: str = "./boreal-data"
@@ -275,8 +267,7 @@ class AccessSettings(msgspec.Struct, frozen=True):
             they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which
             clients cannot verify, and a node of a dsql profile creates a local CA.
         tls_required: Require TLS for clients on other machines.
-        tls_client_ca_file: PEM file with the CAs that sign client certificates, for use with `hba_file`. Do not use the
-            members' CA.
+        tls_client_ca_file: PEM file with the CAs that sign client certificates, for use with `hba_file`.
         authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
             `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
             the node can log in as any role, and other users as the role with their user name. The dsql
@@ -338,7 +329,7 @@ class EncryptionSettings(msgspec.Struct, frozen=True):
 
 
 class ArchiveSettings(msgspec.Struct, frozen=True):
-    """The continuous backup. Use the same values on all nodes of a cluster.
+    """The continuous backup.
 
     Attributes:
         archive: Bucket URL or shared directory to which the journal and the tables are uploaded (see
@@ -382,11 +373,11 @@ class RangeSettings(msgspec.Struct, frozen=True):
     """Key ranges on storage nodes.
 
     Attributes:
-        range_bytes_max: Size above which a key range is split. Use the same value on members and storage nodes.
+        range_bytes_max: Size above which a key range of a cluster with storage nodes is split.
         range_replicas: Number of replicas of each range in each region that has storage nodes. Must be the same on
             every member.
-        storage_timeout_seconds: How long a read at a stateless gateway waits for the storage nodes before its statement
-            fails with 57P03.
+        storage_timeout_seconds: How long a read in one of the further `processes` waits for the main one, or a gateway
+            for the storage nodes, before its statement fails with 57P03.
         replica_lost_seconds: How long a storage node may be unreachable before its replicas are rebuilt on others.
         range_load_max: Load, in point reads per second or the equivalent, above which a range is split or gets more
             replicas, and a storage node that is busier than the others gives ranges away.
@@ -407,8 +398,7 @@ class LimitSettings(msgspec.Struct, frozen=True):
     Attributes:
         conflict_window_seconds: How long the members remember changed keys. An older transaction is checked for
             conflicts by its own node. If the value is 20 or less, a transaction that outlasts it can fail with 40001
-            without a conflict. Members with different values refuse each other. To change it, stop the clients, let
-            all members catch up, and stop them all cleanly first.
+            without a conflict. Stop a node cleanly before you change it. A fleet's cluster keeps its first value.
         transaction_bytes_max: Maximum size of the rows and index entries that one transaction may write. Most of a
             large transaction is written to disk before it commits, on this node and in the journals of all members.
         transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
@@ -593,6 +583,20 @@ FlatConfig = msgspec.defstruct(
     forbid_unknown_fields=True,
 )
 """The settings as files, environment variables and flags name them, which is without sections."""
+FLEET_SETTINGS = frozenset({
+    "members", "roles", "without_tables", "joining", "generation", "zone", "pg_port_shared", "faults_file",
+    "peer_host", "peer_port", "peer_tls", "peer_ca_file", "peer_certificate_file", "peer_key_file",
+    "heartbeat_ms", "election_ms", "leader_preferred", "join_seconds",
+    "range_bytes_max", "range_replicas", "range_load_max", "range_cooldown_seconds", "replica_lost_seconds",
+})  # fmt: skip
+"""The settings that concern only clusters of several nodes. A fleet sets them, and `boreal start` refuses them."""
+SingleNodeConfig = msgspec.defstruct(
+    "SingleNodeConfig",
+    [(field.name, field.type, field.default) for field in fields(FlatConfig) if field.name not in FLEET_SETTINGS],
+    forbid_unknown_fields=True,
+)
+"""The settings that a user can give a node."""
+MOVE_GUIDE = "docs/guides/install.md#moving-a-hand-made-cluster-into-a-fleet"
 ALIASES = {"workers": "processes", "copies_max": "forked_workers_max", "copy_bytes_max": "forked_worker_bytes_max"}
 """Undocumented names of node settings, which existing configuration files have."""
 OBSOLETE = ("fast_commit", "commit_lead_ms", "read_path", "clock_error_us", "closed_ms")
@@ -605,21 +609,26 @@ def resolve_aliases(values: Mapping[str, Any], aliases: Mapping[str, str] = ALIA
 
 
 def load(
-    file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object], *, source: str = _COMMAND_LINE
+    file: Path | None,
+    environment: Mapping[str, str],
+    flags: Mapping[str, object],
+    *,
+    source: str = _COMMAND_LINE,
+    model: type[msgspec.Struct] = SingleNodeConfig,
 ) -> Config:
     """Merge the file, environment and flags into a validated configuration. Later sources take precedence.
 
     Args:
         file: TOML file, or None.
-        environment: The process environment. For example, `BOREAL_PG_PORT` sets pg_port. Lists are comma-separated, and
-            a member is written as `name=host:port`, or `name=host:port/witness` for a witness.
+        environment: The process environment. For example, `BOREAL_PG_PORT` sets pg_port. Lists are comma-separated.
         flags: Command line values by setting name. None means not given.
         source: What errors call the origin of `flags`.
+        model: The settings that are accepted. `FlatConfig` includes those of a fleet.
 
     Raises:
         ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
-    config = Config.of(**asdict(load_settings(FlatConfig, file, environment, flags, source)))
+    config = Config.of(**asdict(load_settings(model, file, environment, flags, source)))
     _check_together(config)
     return config
 
@@ -633,7 +642,7 @@ def load_settings(
 ) -> Settings:
     """Merge the three sources, as `load` does, into an instance of `model`. Raise ConfigError for an invalid one."""
     values: dict[str, Any] = {}
-    aliases = ALIASES if model is FlatConfig else {}
+    aliases = ALIASES if model in (FlatConfig, SingleNodeConfig) else {}
     if file is not None:
         try:
             values.update(resolve_aliases(tomllib.loads(file.read_text("utf-8")), aliases))
@@ -644,7 +653,7 @@ def load_settings(
     variables = {name.removeprefix("BOREAL_").lower(): name for name in environment if name.startswith("BOREAL_")}
     for key, name in resolve_aliases(variables, aliases).items():
         source = f"environment variable {name}"
-        values[key] = _check(model, {key: _from_text(key, environment[name], source)}, source, strict=False)[key]
+        values[key] = _check(model, {key: _from_text(key, environment[name])}, source, strict=False)[key]
     values.update(resolve_aliases({key: value for key, value in flags.items() if value is not None}, aliases))
     return msgspec.convert(_check(model, values, flags_source), model)
 
@@ -657,6 +666,10 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
                 raise ConfigError(f"{source}: remove {key}: only a fleet starts gateways on demand now")
             if key in OBSOLETE:
                 raise ConfigError(f"{source}: remove {key}: all regions have local reads and fast commit by default")
+            if key in FLEET_SETTINGS and model is SingleNodeConfig:
+                refusal = ConfigError(f"{source}: {key} is for clusters of several nodes, which only a fleet runs")
+                refusal.next_step = f"Remove it for a single node. To move a cluster into a fleet, see {MOVE_GUIDE}."
+                raise refusal
             close = difflib.get_close_matches(key, model.__struct_fields__, n=1)
             suggestion = f" (did you mean {close[0]}?)" if close else ""
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")
@@ -681,11 +694,10 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
     return {key: getattr(converted, key) for key in values}
 
 
-def _from_text(key: str, text: str, source: str) -> object:
+def _from_text(key: str, text: str) -> object:
     """Parse an environment variable's value. List settings are comma-separated; others are returned as text."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
     if key in (
-        "roles",
         "optimizations_off",
         "http_allowed_hosts",
         "http_allowed_origins",
@@ -700,25 +712,12 @@ def _from_text(key: str, text: str, source: str) -> object:
         "archive_encrypt_to",
     ):
         return parts
-    if key != "members":
-        return text
-    members = []
-    for part in parts:
-        found = _MEMBER.fullmatch(part)
-        if found is None:
-            raise ConfigError(f"{source}: members: {part!r} is not name=host:port or name=host:port/witness")
-        name, host, port, witness = found.groups()
-        members.append(MemberSetting(name, host.strip("[]"), int(port), witness is not None))
-    return tuple(members)
-
-
-_MEMBER = re.compile(r"([^=]+)=(\[[^]]+\]|[^:]+):(\d+)(/witness)?")
+    return text
 
 
 def _check_together(config: Config) -> None:
     """Raise ConfigError if settings conflict or a required companion setting is missing."""
     node, access, limits, retention = config.node, config.access, config.limits, config.retention
-    consensus = config.consensus
     if bool(access.tls_certificate_file) != bool(access.tls_key_file):
         raise ConfigError("tls_certificate_file and tls_key_file must be set together")
     if config.encryption.kms_key:
@@ -746,35 +745,14 @@ def _check_together(config: Config) -> None:
             f"{'' if retention.retention_hours else ' (forever)'}: old row versions are rebuilt from the journal, so "
             "it must be kept at least as long"
         )
-    hosts = [(key, config.by_name()[key]) for key in ("pg_host", "http_host", "peer_host")]
-    for key, host in hosts + [("members", member.host) for member in node.members]:
+    for key, host in (("pg_host", config.ports.pg_host), ("http_host", config.ports.http_host)):
         try:
             for part in split_host(host):
                 part.encode("idna")
         except UnicodeError:
             raise ConfigError(f"{key}: {host!r} is neither an address nor a host name") from None
-    if consensus.election_ms <= 3 * consensus.heartbeat_ms:
-        raise ConfigError(
-            f"election_ms {consensus.election_ms} must be more than three times heartbeat_ms {consensus.heartbeat_ms}"
-        )
-    if frozenset(node.roles) not in KINDS:
-        raise ConfigError(
-            "roles: must be one of journal, storage and frontend; or all three; or storage and frontend (a non-voting "
-            "replica). For another combination, run one node for each role"
-        )
-    if node.without_tables and node.kind != "member without tables":
-        raise ConfigError(f"without_tables: {node.name} is a {node.kind} according to roles and members")
-    if node.processes > 1 and not node.runs_sql:
-        raise ConfigError(f"processes: a {node.kind} serves no SQL clients, and so has one process")
     if node.processes > 1 and not system.IS_LINUX:
         raise ConfigError("processes: more than one process is available only on Linux")
-    if not node.members:
-        _check_alone(node)
-        return
-    _check_members(node)
-    _check_peer_tls(node)
-    if consensus.leader_preferred and consensus.leader_preferred not in {member.name for member in node.members}:
-        raise ConfigError(f"leader_preferred: {consensus.leader_preferred} is not listed in members")
 
 
 def check_kms_key(uri: str) -> None:
@@ -785,84 +763,6 @@ def check_kms_key(uri: str) -> None:
         provider_of(uri)
     except EncryptionError:
         raise ConfigError(f"kms_key: {uri!r} is not one of {FORMS}") from None
-
-
-def _check_alone(node: NodeSettings) -> None:
-    if len(set(node.roles)) != 3:
-        raise ConfigError(
-            "roles: a single node needs all of journal, storage and frontend; other combinations require members"
-        )
-    for key in ("joining", "peer_host", "peer_port", "peer_ca_file", "peer_certificate_file", "peer_key_file"):
-        if getattr(node, key):
-            raise ConfigError(f"{key} requires members")
-
-
-def _check_members(node: NodeSettings) -> None:
-    names = [member.name for member in node.members]
-    for name in names:
-        if names.count(name) > 1:
-            raise ConfigError(f"members: {name} is listed twice")
-    addresses = [(member.host, member.port) for member in node.members]
-    for host, port in addresses:
-        if addresses.count((host, port)) > 1:
-            raise ConfigError(f"members: {host}:{port} is listed twice")
-    if all(member.witness for member in node.members):
-        raise ConfigError("members: all members are witnesses; at least one must store data")
-    own = node.own_member
-    if not node.is_member:
-        _check_client(node)
-        return
-    if own is None:
-        if node.node_id <= len(names):
-            raise ConfigError(
-                f"node_id {node.node_id}: IDs up to {len(names)} are reserved for the nodes listed in members"
-            )
-        if node.node_id in LEASED_NODES:
-            raise ConfigError(
-                f"node_id {node.node_id}: IDs from {min(LEASED_NODES)} to {max(LEASED_NODES)} are reserved for "
-                f"stateless gateways; choose an unused one and set node_name to {node.name}"
-            )
-        if not node.peer_port:
-            raise ConfigError(f"peer_port: must be set because {node.name} is not listed in members")
-        return
-    if node.node_id != names.index(own.name) + 1:
-        raise ConfigError(f"node_id {node.node_id}: {own.name} is number {names.index(own.name) + 1} in members")
-    if own.witness != node.is_witness:
-        raise ConfigError(
-            f"members says that {own.name} is {'' if own.witness else 'not '}a witness, which contradicts roles"
-        )
-    if "journal" not in node.roles and not node.joining:
-        raise ConfigError(f"members lists {own.name} as a voter, but its roles do not include journal")
-
-
-def _check_client(node: NodeSettings) -> None:
-    """Check the settings of a gateway or a storage node."""
-    if not node.node_name:
-        raise ConfigError(f"node_name: a {node.kind} needs a name of its own, which must be in its certificate")
-    if node.kind == "storage node" and not node.peer_port:
-        raise ConfigError("peer_port: a storage node needs a port at which gateways reach it")
-    if node.own_member is not None:
-        raise ConfigError(
-            f"node_name: {node.name} is listed in members, but a {node.kind} is not a member; give it its own name"
-        )
-    if node.joining:
-        raise ConfigError(f"joining: a {node.kind} is not a member; it starts on an empty directory without this")
-    with contextlib.suppress(ValueError):  # a host name
-        if ipaddress.ip_address(split_host(node.peer_host)[1]).is_unspecified:
-            raise ConfigError(f"peer_host {node.peer_host}: use the address at which other nodes reach this one")
-    if not node.peer_host and not all(is_loopback(member.host) for member in node.members):
-        raise ConfigError(f"peer_host: set it to the address at which other nodes reach this {node.kind}")
-
-
-def _check_peer_tls(node: NodeSettings) -> None:
-    if node.peer_tls == "off":
-        for host in (node.peer_address[0], *(member.host for member in node.members)):
-            if not is_loopback(host):
-                raise ConfigError(f'peer_tls = "off" is for loopback addresses only, not {host}')
-        return
-    for key in ("peer_ca_file", "peer_certificate_file", "peer_key_file"):
-        if not getattr(node, key):
-            raise ConfigError(f"{key} is required when members is set (see `boreal auth cert`)")
 
 
 def is_loopback(host: str) -> bool:

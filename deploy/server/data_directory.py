@@ -100,8 +100,8 @@ def salvage_advice(directory: Path) -> str:
     """Return what an operator can do about a member's data directory with which the node cannot start."""
     salvage = shlex.join(["boreal", "data", "salvage", "NEW_DIRECTORY", "--from", str(directory)])
     return (
-        f"Keep the files. For a single node, restore a backup, or save what is sound with `{salvage}`. Replace a "
-        "member of a cluster as described in docs/guides/troubleshoot.md."
+        f"Keep the files. For a single node, restore a backup, or save what is sound with `{salvage}`. A fleet "
+        "replaces a damaged member by itself (docs/guides/troubleshoot.md)."
     )
 
 

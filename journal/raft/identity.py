@@ -43,9 +43,8 @@ STARTS_MAX = 64
 def replaced_directory_message(name: str) -> str:
     """Return the rejection message for a member whose data directory has been replaced."""
     return (
-        f"{name} has another data directory than before and has lost its Raft state. A fleet rebuilds it by itself. "
-        f"Otherwise run on the leader: boreal node member remove {name}, boreal node member add {name} …; then start "
-        "it with joining = true"
+        f"{name} has another data directory than before and has lost its Raft state. Its fleet replaces it with a new "
+        "member; `boreal status` shows the progress"
     )
 
 
@@ -65,6 +64,11 @@ class _Known(msgspec.Struct, array_like=True):
     last_starts: dict[str, tuple[int, int]] = msgspec.field(default_factory=dict)
     """(directory identity, newest start) of each of the other members."""
     has_gone_back: bool = False
+
+
+def known_peers(disk: Disk, directory: str) -> list[str]:
+    """Return the names of the other members that a replica's directory has met. Raises CorruptData or OSError."""
+    return sorted(read_checked(disk, f"{directory}/{FILE_NAME}", _Known).others)
 
 
 def _lacks(starts: list[int], start: int) -> bool:

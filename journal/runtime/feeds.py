@@ -259,7 +259,7 @@ class Feeds:
         if self._joins and own is not None and own.voter:
             raise StillVoter(
                 f"{self._settings.name} is a voting member, but its data directory was empty, so its Raft state is "
-                f"lost. Remove it from the cluster and add it again"
+                "lost. Its fleet replaces it with a new member"
             )
         await self._keeper.make_durable(cut.raft_index, cut.configuration)
         installed = self._lifetime.loop.create_future()

@@ -1,4 +1,4 @@
-"""Turns a member that has outlived its cluster's majority into the only voter of a new cluster.
+"""Turns a member that has outlived its cluster's majority into a single node.
 
 A commit is acknowledged as soon as a majority has its Raft entry, which is before a follower learns that it is
 committed. The survivor cannot tell which entries at the end of its log were acknowledged, so it applies all of them.
@@ -63,15 +63,15 @@ def complete_events(disk: Disk, settings: ReplicaSettings) -> None:
     found.log.close()
 
 
-def found_cluster(disk: Disk, settings: ReplicaSettings, own: Peer) -> None:
-    """Complete the event log, and begin the cluster `settings.cluster` after it, with `own` as its only member."""
+def found_cluster(disk: Disk, settings: ReplicaSettings, founders: list[Peer]) -> None:
+    """Complete the event log, and begin a new Raft log after it. Without `founders`, it is that of a single node."""
     complete_events(disk, settings)
     directory, ids = settings.directory, IdMark(disk, settings.directory)
     ids.close()
     write_mark(disk, directory, CatchUpMarker.BEHIND)  # until it is removed, the two logs need not fit together
     events = EventLog(disk, f"{directory}/events", segment_bytes=settings.event_segment_bytes)
     used_us = max(ids.us, events.commit_ts)
-    begin_cluster(disk, directory, events, events.timelines, settings.cluster, [own], own.name, used_us, [])
+    begin_cluster(disk, directory, events, events.timelines, settings.cluster, founders, settings.name, used_us, [])
     remove_mark(disk, directory)
 
 

@@ -25,13 +25,13 @@ import uvloop
 
 from deploy.server.config import load
 from deploy.server.node.server import Node
-from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from loadtest.regions.join import FILLED_TABLE
 from loadtest.regions.measure import TABLES
 from storage.catalog.objects import Table
 from storage.encoding.keys import KeyColumn, key_encoder, prefix
 from storage.encoding.rows import encode_row
+from tests.local_cluster import LocalCluster
 
 UNDECIDED_MAX = 256
 ROUND_EVENTS = 20_000

@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 import psycopg
 
-from deploy.server.sandbox.local_cluster import LocalCluster
+from tests.local_cluster import LocalCluster
 from tests.wan import make_regions
 
 ROUNDS = 20
@@ -70,7 +70,7 @@ class _Traced:
         with cluster.log(name).open("ab") as log:
             self.process = subprocess.Popen(
                 [
-                    *(sys.executable, "-m", "tests.cluster.traced_node", "start"),
+                    *(sys.executable, "-m", "tests.member", "tests.cluster.traced_node", "start"),
                     *("--config", str(cluster.directory / name / "boreal.toml")),
                 ],
                 stdout=log,

@@ -16,8 +16,8 @@ import psycopg
 import pytest
 
 from deploy.server.sandbox.faults import Delay
-from deploy.server.sandbox.local_cluster import LocalCluster
 from frontend.services.locks.cluster_manager import MOVE_REQUESTS
+from tests.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("commits_in_flight")]
 

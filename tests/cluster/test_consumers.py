@@ -26,10 +26,10 @@ import aiohttp
 import psycopg
 import pytest
 
-from deploy.server.sandbox.local_cluster import LocalCluster, NodePlace
 from loadtest.replication import ReplicationClient, ReplicationError
 from loadtest.target import Target
 from tests.frontend.http.webhook_receiver import Receiver
+from tests.local_cluster import LocalCluster, NodePlace
 from tests.oracle import client
 from tests.stopwatch import stopwatch
 from tests.tiers import FUZZ, SCALE_OUT

@@ -20,11 +20,11 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from deploy.server.sandbox.local_cluster import LocalCluster, NodePlace
 from frontend.services.locks.cluster_manager import MOVE_REQUESTS
 from tests.cluster.test_region_locks import check_random_transactions
 from tests.cluster.test_three_regions import eventually, value
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
+from tests.local_cluster import LocalCluster, NodePlace
 from tests.oracle import Oracle
 from tests.region import cluster_manager
 from tests.tiers import seeds

@@ -18,12 +18,12 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.server import config
 from deploy.server.backup.planning import RestorePoint
 from deploy.server.backup.restore import restore
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
 from tests.deploy.server.backup.test_timelines import assert_refused, back_up, cursors_through, insert
 from tests.frontend.stream.test_decoder import STATEMENTS
+from tests.member import load_member
 from tests.server import ScaleOut, Server
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(600)]
@@ -151,7 +151,7 @@ def test_gateway_knows_the_timeline_of_a_restored_cluster(tmp_path: Path) -> Non
     cluster = ScaleOut(tmp_path / "cluster", member_roles=FULL, storage_nodes=1)
     member, gateway = cluster.members[0], cluster.gateways[0]
     environment = {f"BOREAL_{name.upper()}": value for name, value in member.settings.items()}
-    settings = config.load(None, environment, {"data_directory": str(member.data)})
+    settings = load_member(None, environment, {"data_directory": str(member.data)})
     restore(target, settings, RestorePoint(position=position), is_recent=False, progress=lambda *_: None)
     with cluster, gateway.connect() as connection:
         insert(connection, range(101, 103))

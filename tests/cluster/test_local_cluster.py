@@ -1,12 +1,7 @@
-"""Tests of `boreal sandbox start` and the other cluster subcommands, and of the `LocalCluster` behind them.
-
-Method: run the real command in its own process, run the other subcommands from separate processes, and finish with
-Ctrl-C. No process may be left running.
-"""
+"""Tests of the `LocalCluster` fixture, and of members that start without a quorum."""
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import subprocess
@@ -21,28 +16,18 @@ import msgspec
 import psycopg
 import pytest
 
-from deploy.server.config import ConfigError, load
-from deploy.server.sandbox.local_cluster import ClusterError, LocalCluster, parse_duration_us, parse_wan
-from loadtest.target import foreign_environment, free_port
-from tests.deploy.tools.cli.terminal import paste, printed_commands
+from deploy.server.config import ConfigError
+from deploy.server.sandbox.durations import parse_duration_us, parse_wan
+from deploy.server.sandbox.faults import ClusterError
+from tests.deploy.tools.cli.terminal import paste
+from tests.local_cluster import LocalCluster
+from tests.member import load_member
 from tests.stopwatch import stopwatch
 
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parent.parent.parent
 WITHIN_SECONDS = 60.0
-
-
-def boreal(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "deploy.cli", "cluster", *arguments],
-        capture_output=True,
-        text=True,
-        check=False,
-        cwd=ROOT,
-        env={**foreign_environment(), "COLUMNS": "160"},
-        timeout=90,
-    )
 
 
 def test_durations() -> None:
@@ -61,7 +46,7 @@ def test_wan() -> None:
 
 def test_make_writes_node_configurations(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path, settings={"leader_preferred": "n1", "heartbeat_ms": "50", "drain_seconds": "2"})
-    configs = [load(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]
+    configs = [load_member(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]
     assert [config.node.is_witness for config in configs] == [False, False, True]
     assert [config.node.peer_address[1] for config in configs] == [node.peer_port for node in made.nodes]
     assert all(
@@ -135,112 +120,29 @@ def test_faults_are_written(tmp_path: Path) -> None:
             act("n1")
 
 
-def assert_printed_failover_works(found: LocalCluster, printed: str) -> None:
-    """Run the commands that `boreal sandbox start` printed, and then choose nodes by name."""
-    write, kill, write_again, status, revive = map(paste, printed_commands(printed))
-    assert write.stdout == "CREATE TABLE\nINSERT 0 1\n", write.stderr
-    killed = kill.stdout.removesuffix(" was killed\n")
-    assert killed in ("n1", "n2"), kill.stderr
-    assert {"before", "after"} <= set(write_again.stdout.split()), write_again.stderr
-    assert [killed, "down"] in [line.split()[:2] for line in status.stdout.splitlines()]
-    assert f"not ready: {killed}" in status.stderr
-    assert f"ready: {killed}" in revive.stdout, revive.stderr
-    sql = f"{sys.executable} -m deploy.cli sql --data {found.directory} --plain -c 'TABLE notes' --node"
-    assert paste(f"{sql} n3").stderr.startswith("Error: n3 is a witness")
-    assert found.node_for_clients("n2").name == "n2"
-    assert paste(f"{sql} {killed}").returncode == 0
-
-
-@pytest.mark.timeout(180)
-@pytest.mark.xdist_group("three_regions")
-def test_cluster_subcommands_end_to_end(tmp_path: Path) -> None:
-    data, output = ["--data", str(tmp_path)], tmp_path / "output"
-    with output.open("wb") as file:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "deploy.cli", "cluster", "start", "--base-port", "0", "--wan", "4ms,8ms,8ms", *data],
-            stdout=file,
-            stderr=file,
-            cwd=ROOT,
-            env={**foreign_environment(), "COLUMNS": "160"},
-        )
-    try:
-        began = time.monotonic()
-        while "Ctrl-C" not in output.read_text():
-            assert process.poll() is None, output.read_text()
-            assert time.monotonic() - began < WITHIN_SECONDS
-            time.sleep(0.1)
-        print(f"three nodes ready after {time.monotonic() - began:.1f} s")
-        found = LocalCluster.open(tmp_path)
-        for node in found.nodes[:2]:
-            assert f"psql -h 127.0.0.1 -p {node.pg_port}" in output.read_text()
-        assert "The cluster is ready, and n" in output.read_text()
-        assert f"delete {tmp_path}" in output.read_text()
-        again = boreal("start", *data).stderr
-        assert f"already running, as process {process.pid}" in again
-        assert f"`boreal status --data {tmp_path}`" in again
-        assert boreal("pause", "n3", *data).stdout == "n3 is paused\n"
-        assert boreal("kill", "n2", *data).stdout == "n2 was killed\n"
-        done = boreal("status", "--json", *data)
-        assert done.returncode == 1
-        statuses = json.loads(done.stdout)
-        assert statuses["n1"]["name"] == "n1"
-        assert (statuses["n2"], statuses["n3"]) == (None, None)
-        assert boreal("resume", "n3", *data).stdout == "n3 was resumed\n"
-        done = boreal("revive", "n2", *data)
-        assert done.returncode == 0, done.stderr
-        found.wait_until_ready(["n1", "n2", "n3"])
-        table = boreal("status", *data)
-        assert table.returncode == 0, table.stdout
-        assert table.stdout.count("ready") == 3
-        assert "n2 was killed by signal 9" in output.read_text()
-        assert boreal("kill", "n7", *data).returncode == 1
-        assert_printed_failover_works(found, output.read_text())
-        processes = [found.process(node.name) for node in found.nodes]
-        assert None not in processes
-        process.send_signal(signal.SIGINT)
-        assert process.wait(60) == 0, output.read_text()
-        assert [found.process(node.name) for node in found.nodes] == [None] * 3
-        # The revived node is no child of the command, which therefore waits only until its data directory is free.
-        deadline = time.monotonic() + WITHIN_SECONDS
-        while any(is_running(number or 0) for number in processes):
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
-    finally:
-        process.kill()
-        process.wait()
-        LocalCluster.open(tmp_path).stop()
-
-
-def test_a_node_that_cannot_start_does_not_stop_the_others(tmp_path: Path) -> None:
-    """n3 has an invalid configuration. n4 was removed from the cluster, so the other nodes do not know it."""
+def test_start_refuses_the_settings_and_the_directory_of_a_member(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path)
-    ports = {"pg_port": free_port(), "http_port": free_port(), "peer_port": free_port()}
-    made.nodes = (*made.nodes, msgspec.structs.replace(made.nodes[0], name="n4", founder=False, **ports))
-    made._write()
-    (tmp_path / "n3" / "boreal.toml").write_text("cluster = 4")
-    output = tmp_path / "output"
-    with output.open("wb") as file:
-        process = subprocess.Popen(
-            [sys.executable, "-m", "deploy.cli", "cluster", "start", "--data", str(tmp_path)],
-            stdout=file,
-            stderr=file,
-            cwd=ROOT,
-            env={**foreign_environment(), "COLUMNS": "160"},
-        )
     try:
-        until(lambda: "Ctrl-C" in output.read_text() or process.poll() is not None, made)
-        assert process.poll() is None, output.read_text()
-        assert "n3 exited with status 1" in output.read_text()
-        assert "cluster: must be a string" in output.read_text()
-        assert "n4 was removed" in output.read_text()
-        assert made.process("n4") is None
-        with psycopg.connect(made.nodes[0].dsn, autocommit=True) as connection:
-            connection.execute("CREATE TABLE t (id int)")
-        process.send_signal(signal.SIGINT)
-        assert process.wait(60) == 0, output.read_text()
+        for name in ("n1", "n3"):
+            made.start(name)
+        made.wait_until_ready(["n1", "n3"])
     finally:
-        process.kill()
-        process.wait()
+        made.stop()
+    start = f"{sys.executable} -m deploy.cli start --pg-port 0 --http-port 0"
+    for options, problem in {
+        f"--config {tmp_path}/n1/boreal.toml": "is for clusters of several nodes",
+        f"--data {made.data('n1')}": "belongs to a member of a cluster with n3",
+        f"--data {made.data('n3')}": "belongs to a member of a cluster with n1",
+    }.items():
+        done = paste(f"{start} {options}")
+        assert done.returncode == 1
+        assert problem in done.stderr
+        assert "install.md#moving-a-hand-made-cluster-into-a-fleet" in done.stderr
+    try:  # the attempts have changed nothing that the members need
+        for name in ("n1", "n3"):
+            made.start(name)
+        made.wait_until_ready(["n1", "n3"])
+    finally:
         made.stop()
 
 
@@ -305,11 +207,3 @@ def until(what: Callable[[], bool], cluster: LocalCluster) -> None:
     while not what():
         assert time.monotonic() - began < WITHIN_SECONDS, [cluster.log(node.name) for node in cluster.nodes]
         time.sleep(0.05)
-
-
-def is_running(process: int) -> bool:
-    """Check whether the process is alive. A zombie that has not been reaped counts as ended."""
-    try:
-        return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False

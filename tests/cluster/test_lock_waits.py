@@ -20,7 +20,6 @@ import pytest
 from psycopg import errors
 
 from deploy.server.data.verify import verify_directory
-from deploy.server.sandbox.local_cluster import LocalCluster
 from tests.cluster.test_cross_region_locks import running
 from tests.cluster.test_three_regions import (
     connect,
@@ -32,6 +31,7 @@ from tests.cluster.test_three_regions import (
 )
 from tests.frontend.session.test_protocol import SYNC, run
 from tests.frontend.wire.serving import RawClient, closing_raw, kinds
+from tests.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("lock_waits"), pytest.mark.timeout(120)]
 

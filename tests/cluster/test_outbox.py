@@ -14,9 +14,9 @@ from threading import Event
 import psycopg
 import pytest
 
-from deploy.server.sandbox.local_cluster import LocalCluster
 from frontend.services.transaction_registry import GONE_POLLS
 from tests.cluster.test_three_regions import connect, eventually, full_nodes, lead, value
+from tests.local_cluster import LocalCluster
 from tests.wan import DISTANT_WAN, make_regions
 
 ROWS, WRITERS, ROWS_PER_TRANSACTION = 50_000, 20, 10

@@ -16,9 +16,9 @@ import psycopg
 import pytest
 
 from deploy.server.certificates import make_authority, make_client, make_node
-from deploy.server.sandbox.local_cluster import HOST, LocalCluster
 from journal.channel import encode
 from journal.raft.transport import CHANNEL, PROTOCOL_VERSION, Hello, _encode
+from tests.local_cluster import HOST, LocalCluster
 
 
 def frame(body: bytes) -> bytes:

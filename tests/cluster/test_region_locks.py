@@ -23,13 +23,13 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from deploy.server.sandbox.local_cluster import LocalCluster
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.session.commands.large_statements import TEXT_KEPT_MAX
 from frontend.session.commands.results import HELD_BYTES_MAX
 from tests.cluster import region_load
 from tests.cluster.test_moving_consumer import value_of, wait_until
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
+from tests.local_cluster import LocalCluster
 from tests.oracle import Oracle
 from tests.region import gateway_region, manager_first, region
 from tests.server import Server
@@ -484,7 +484,7 @@ def test_a_local_cluster_with_two_nodes_per_region(tmp_path: Path) -> None:
         for node in cluster.nodes:
             cluster.start(node.name)
         cluster.add_followers()
-        assert not cluster.wait_for_remaining_nodes()
+        cluster.wait_until_ready(node.name for node in cluster.nodes)
         with ExitStack() as stack:
             first, other_region, same_region = (
                 stack.enter_context(psycopg.connect(cluster.node(name).dsn, autocommit=True))

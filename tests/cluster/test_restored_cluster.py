@@ -26,12 +26,12 @@ import psycopg
 import pytest
 
 from deploy.server.backup.listing import exact_time
-from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Event
 from journal.log.event_log import EventLog
 from journal.runtime.host import SystemDisk
 from loadtest.target import foreign_environment
 from tests.bucket import bucket
+from tests.local_cluster import LocalCluster
 from tests.tiers import FUZZ
 from tests.wan import make_regions
 
@@ -50,7 +50,7 @@ CURRENT_TIME_QUERY = """SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YY
 def restore(cluster: LocalCluster, name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     configuration = cluster.directory / name / "boreal.toml"
     return subprocess.run(
-        [*COMMAND, "restore", *arguments, "--config", configuration],
+        [sys.executable, "-m", "tests.member", "deploy.cli", "data", "restore", *arguments, "--config", configuration],
         env=foreign_environment(),
         capture_output=True,
         text=True,

@@ -26,13 +26,17 @@ from typing import Any
 import psycopg
 import pytest
 
+from deploy.server.backup.planning import RestorePoint
+from deploy.server.backup.restore import restore
 from deploy.server.node.exit_status import EXIT_ERROR, EXIT_FAILURE
 from deploy.server.sandbox.faults import FaultSettings, write_faults
+from deploy.tools.cli.backup import open_backup
 from tests.cluster.test_erasure import DELETIONS, HISTORY, SETTINGS, Markers, erase, run
 from tests.cluster.test_full_disk import status_of
 from tests.cluster.test_index_builds import assert_index_is_complete
 from tests.cluster.test_moving_consumer import SECONDS_MAX, value_of, wait_until
 from tests.deploy.server.keys.places import Disk, mounted_disk
+from tests.member import load_member
 from tests.server import NEXT_RELEASE, ScaleOut, Server
 from tests.stopwatch import stopwatch
 from tests.tiers import needs_full_node
@@ -290,7 +294,8 @@ def test_backup_erasure_and_restore(tmp_path: Path) -> None:
     restored = two_regions(tmp_path / "new", range_bytes_max="2000000", generation="2")
     for node in (*restored.members, *restored.storage_nodes):
         settings = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
-        run("restore", target, "--data", node.data, "--storage-nodes", "s1,s2", **settings)
+        config, saved = load_member(None, settings, {"data_directory": str(node.data)}), open_backup(str(target))
+        restore(saved, config, RestorePoint(), is_recent=False, progress=lambda *_: None, storage_nodes=("s1", "s2"))
     try:
         restart(*restored.nodes)
         assert value_of(restored.gateways[1], "UPDATE person SET note = '' RETURNING more") == markers["kept"]

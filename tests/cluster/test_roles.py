@@ -26,14 +26,14 @@ from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
 from deploy.server.admin.api import ControlError, DrainOrder, LeaderOrder, MemberOrder, send_admin_request
-from deploy.server.config import load
 from deploy.server.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
 from deploy.server.monitoring.status import NodeStatus, fetch_status
-from deploy.server.sandbox.local_cluster import ClusterError, LocalCluster
 from deploy.tools.cli.main import main
 from loadtest.target import foreign_environment
-from tests.cluster.test_local_cluster import ROOT, boreal
+from tests.cluster.test_local_cluster import ROOT
 from tests.frontend.http.webhook_receiver import Receiver
+from tests.local_cluster import LocalCluster
+from tests.member import load_member
 from tests.server import ScaleOut, Server
 from tests.wan import make_regions
 
@@ -168,8 +168,8 @@ def test_a_drained_node_can_be_stopped() -> None:
         connection.execute("CREATE TABLE notes AS SELECT n, md5(n::text) FROM generate_series(1, 2000) n")
         holders = "SELECT count(DISTINCT node_name) FROM sys.ranges WHERE state = 'serving'"
         until(lambda: connection.execute(holders).fetchone() == (2,))
-        drained = CliRunner().invoke(main, ["storage", "drain", "s1", "--data", str(nodes.members[0].data)])
-        assert drained.output.endswith("s1 has no replicas and can be stopped\n")
+        send_admin_request(nodes.members[0].data, DrainOrder("s1"))
+        until(lambda: not connection.execute("SELECT 1 FROM sys.ranges WHERE node_name = 's1'").fetchall())
         nodes.storage_nodes[0].kill()
         assert connection.execute("SELECT sum(n) FROM notes").fetchone() == (2001000,)
 
@@ -185,7 +185,8 @@ def test_abandoned_storage_nodes_can_be_removed_at_a_full_node() -> None:
                 return connection.execute("SELECT count(*) FROM sys.ranges WHERE state = 'serving'").fetchone()
 
             def is_removed() -> bool:
-                CliRunner().invoke(main, ["storage", "drain", "s2", "--data", str(member.data)])
+                with suppress(ControlError):  # it is refused until both nodes count as lost
+                    send_admin_request(member.data, DrainOrder("s2"))
                 return not connection.execute("TABLE sys.ranges").fetchall()
 
             until(lambda: serving() == (2,))
@@ -230,9 +231,7 @@ def test_requests_for_another_role_say_where_to_go(cluster: LocalCluster) -> Non
     for name in ("s1", "g1"):
         with pytest.raises(ControlError, match="run this command on a member's host"):
             send_admin_request(cluster.data(name), LeaderOrder())
-    with pytest.raises(ClusterError, match=r"s1 is a storage node and runs no SQL; .* one of g1"):
-        cluster.node_for_clients("s1")
-    assert cluster.node_for_clients(None).name == "g1"
+    assert cluster.node_for_clients().name == "g1"
 
 
 def test_a_directory_of_another_role_is_refused(cluster: LocalCluster) -> None:
@@ -271,15 +270,16 @@ def test_partitions_make_a_gateway_not_ready(cluster: LocalCluster) -> None:
 @pytest.mark.release
 @pytest.mark.parametrize("name", ["n1", "s1", "g1"])
 def test_debug_bundle(cluster: LocalCluster, name: str, tmp_path: Path) -> None:
-    settings, bundle = cluster.directory / name / "boreal.toml", tmp_path / "bundle.tar.gz"
+    bundle = tmp_path / "bundle.tar.gz"
     command = [
         sys.executable,
         "-m",
         "deploy.cli",
+        "node",
         "debug",
         "bundle",
-        "--config",
-        str(settings),
+        "--data",
+        str(cluster.data(name)),
         "--output",
         str(bundle),
     ]
@@ -319,7 +319,7 @@ def test_another_gateway_takes_over_from_one_that_hangs_or_has_no_storage(tmp_pa
 
 def test_layout_by_region(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path, gateways=1, storage_nodes=2, settings={"range_replicas": "1"})
-    configs = [load(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]
+    configs = [load_member(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]
     assert [(each.node.name, each.node.region[-1], each.node.kind) for each in configs] == [
         *(("n1", "1", "member without tables"), ("n2", "2", "member without tables"), ("n3", "3", "witness")),
         *(("g1", "1", "gateway"), ("g2", "2", "gateway")),
@@ -331,40 +331,30 @@ def test_layout_by_region(tmp_path: Path) -> None:
 
 
 @pytest.mark.release
-def test_cluster_start_with_gateways_and_storage_nodes(tmp_path: Path) -> None:
-    data = ("--data", str(tmp_path))
-    command = [sys.executable, "-m", "deploy.cli", "cluster", "start", "--gateways", "1", "--storage-nodes", "1"]
-    with subprocess.Popen(
-        [*command, "--base-port", "0", "--wan", "12ms,62ms,60ms", *data],
-        stdout=subprocess.PIPE,
-        text=True,
-        cwd=ROOT,
-        env={**foreign_environment(), "COLUMNS": "160"},
-    ) as process:
-        try:
-            assert process.stdout is not None
-            said = ""
-            while "Ctrl-C" not in said:
-                said += process.stdout.readline() or pytest.fail(said)
-            found = LocalCluster.open(tmp_path)
-            assert said.count("psql -h") == 2
-            assert all(f"-p {found.node(name).pg_port} " in said for name in ("g1", "g2"))
-            ask(found, "g1", "CREATE TABLE notes AS SELECT n FROM generate_series(1, 100) n")
-            assert boreal("join", "s9", "--as", "storage-node", *data).stdout == "s9 has joined\n"
-            assert "psql -h" in boreal("join", "g9", "--as", "gateway", "--region", "region-2", *data).stdout
-            found = LocalCluster.open(tmp_path)
-            assert found.faults("g9").delays_ms["s9"] == 6
-            until(lambda: status(found, "s9").replicas)
-            assert boreal("kill", "s1", "s2", "leader", *data).returncode == 0
-            found.wait_until_ready(["g9"])
-            until(lambda: boreal("status", "g9", *data).returncode == 0 and found.leader())
-            assert ask(found, "g9", "SELECT sum(n) FROM notes") == 5050
-            assert boreal("revive", *data).returncode == 0
-            assert boreal("status", *data).stdout.count("ready") == 9
-        finally:
-            process.send_signal(signal.SIGINT)
-            process.communicate()
-    assert process.returncode == 0
+def test_gateways_and_storage_nodes_join_and_outlive_the_first_ones(tmp_path: Path) -> None:
+    found = LocalCluster.make(tmp_path, gateways=1, storage_nodes=1)
+    found.set_wan({(0, 1): 12_000, (0, 2): 62_000, (1, 2): 60_000})
+    try:
+        for name in found.stopped():
+            found.start(name)
+        found.wait_until_ready(node.name for node in found.nodes)
+        ask(found, "g1", "CREATE TABLE notes AS SELECT n FROM generate_series(1, 100) n")
+        found.add("s9", "storage")
+        found.add("g9", "frontend", "region-2")
+        assert found.faults("g9").delays_ms["s9"] == 6
+        until(lambda: status(found, "s9").replicas)
+        for name in found.resolve(["s1", "s2", "leader"]):
+            found.kill(name)
+        found.wait_until_ready(["g9"])
+        until(lambda: status(found, "g9").ready and found.leader())
+        assert ask(found, "g9", "SELECT sum(n) FROM notes") == 5050
+        for name in found.stopped():
+            found.start(name)
+        assert len(found.nodes) == 9
+        found.wait_until_ready(node.name for node in found.nodes)
+    finally:
+        late = found.stop()
+    assert not late
     assert all(wait_until_free(found.data(node.name), 0) for node in found.nodes)
 
 

@@ -1,6 +1,6 @@
 """Tests of a three-region cluster: two full nodes and a witness, as real processes with TLS on loopback.
 
-Method: the module shares one cluster (`deploy.server.sandbox.local_cluster`). Each test injects its faults and leaves
+Method: the module shares one cluster (`tests.local_cluster`). Each test injects its faults and leaves
 the cluster healthy. What a client observed is compared with the data on every full node afterwards. Durations are
 printed (use `-s`) and have generous limits, so that slow machines do not cause failures.
 """
@@ -27,10 +27,10 @@ import pytest
 from deploy.server.admin.api import ControlError, LeaderOrder, MemberOrder, send_admin_request
 from deploy.server.data.verify import verify_directory
 from deploy.server.node.exit_status import EXIT_JOURNAL
-from deploy.server.sandbox.local_cluster import LocalCluster
 from frontend.wire.codec import messages
 from tests.frontend.http.sql_client import rows_of
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields
+from tests.local_cluster import LocalCluster
 from tests.stopwatch import stopwatch
 from tests.wan import SMALL_WAN, make_regions
 

@@ -93,17 +93,6 @@ def test_demo_sql_and_mcp() -> None:
             assert "1234321" in answer
 
 
-def test_cluster() -> None:
-    command = [*BOREAL, "cluster", "start", "--base-port", "0", "--wan", "2ms,2ms,2ms"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as cluster:
-        try:
-            assert any("The cluster is ready" in line for line in cluster.stdout)
-            assert "CREATE TABLE" in run("sql", "-c", "create table t (a int primary key)")
-        finally:
-            cluster.terminate()
-            cluster.communicate()
-
-
 def test_pytest_fixture(monkeypatch: pytest.MonkeyPatch) -> None:
     Path("test_it.py").write_text(
         "import os, psycopg\n"

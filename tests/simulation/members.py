@@ -1,4 +1,4 @@
-"""The simulated operator, which changes cluster membership one step at a time, like `boreal node member`.
+"""The simulated operator, which changes cluster membership one step at a time, as a fleet does.
 
     replace: remove ─▶ stop the machine and wipe its disk ─▶ add it again as a learner ─▶ promote
     grow:    add a spare as a learner ─▶ promote

@@ -37,7 +37,9 @@ from deploy.control.service.server import prepare_directory, run_service
 from deploy.control.service.settings import ADDRESSES_NAME, FLEET_KEY_NAME, ServiceSettings
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import LAUNCHER_NAME, holder, lock, wait_until_free
+from deploy.server.sandbox.durations import parse_wan
 from deploy.server.sandbox.faults import (
+    ClusterError,
     FaultSettings,
     Wan,
     change_faults,
@@ -46,7 +48,6 @@ from deploy.server.sandbox.faults import (
     write_delays,
     write_faults,
 )
-from deploy.server.sandbox.local_cluster import ClusterError, parse_wan
 from journal.durable_files import replace_file
 from journal.errors import BorealError
 from journal.system.linux import exit_with_parent
@@ -100,10 +101,14 @@ class FleetFaults:
         """Step the wall clock of a host's nodes to this far ahead of the machine's. The service keeps the true time."""
         change_faults(self._files[host], skew_us=skew_us)
 
+    def slow_disk(self, host: int, delay_ms: float) -> None:
+        """Add `delay_ms` to every fsync of the journals on a host."""
+        change_faults(self._files[host], disk_delay_ms=delay_ms)
+
     def heal(self) -> None:
-        """Clear all partitions and clock skew. Delays remain."""
+        """Clear all partitions, disk latency and clock skew. Network delays remain."""
         for file in self._files:
-            change_faults(file, cut=(), skew_us=0)
+            change_faults(file, cut=(), skew_us=0, disk_delay_ms=0.0)
 
 
 class LocalFleet:
@@ -164,8 +169,13 @@ class LocalFleet:
         for number in self._named([name]):
             self._faults.skew(number, skew_us)
 
+    def slow_disk(self, name: str, delay_ms: float) -> None:
+        """Add `delay_ms` to every fsync of the hosts' journals."""
+        for number in self._named([name]):
+            self._faults.slow_disk(number, delay_ms)
+
     def heal(self) -> None:
-        """Clear all partitions and clock skew."""
+        """Clear all partitions, disk latency and clock skew."""
         self._faults.heal()
 
     def _named(self, names: Sequence[str]) -> dict[int, ServiceSettings]:

@@ -13,7 +13,17 @@ from msgspec import Meta
 from deploy.control.service.fleet_keys import FleetKeys
 from deploy.server.backup.status_file import recorded_address
 from deploy.server.certificates import LocalTls, host_names
-from deploy.server.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load, resolve_aliases
+from deploy.server.config import (
+    Config,
+    ConfigError,
+    Duration,
+    FlatConfig,
+    Port,
+    Positive,
+    is_loopback,
+    load,
+    resolve_aliases,
+)
 from deploy.server.logs import LogFormat
 from frontend.wire.auth.policies import Memberships, parse_memberships
 from journal.durable_files import replace_file
@@ -150,8 +160,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             load must be low before it loses one.
         storage_node_bytes: A cluster in a fleet gets two storage nodes per region at this size, and another for each
             further half of it. With a `backup_target`, at most an eighth of its smallest member's disk.
-        faults_file: For testing. As for a node, but it applies to a host of a fleet and to all its nodes. `--regions`
-            sets it.
+        faults_file: For testing. JSON file with the faults that `boreal sandbox` injects into a host and all its nodes.
+            `--regions` sets it.
     """
 
     data_directory: str = "./boreal-service"
@@ -311,7 +321,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             "tls_certificate_file": str(tls.certificate_file),
             "tls_key_file": str(tls.key_file),
         }
-        return load(None, {}, shared, source="cluster_settings")
+        return load(None, {}, shared, source="cluster_settings", model=FlatConfig)
 
     def refusal(self, setting: str, account: str, member: str, name: str) -> str:
         """Return "" if the patterns of a setting allow an account this value of a request's member, or else why not."""

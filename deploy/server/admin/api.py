@@ -1,6 +1,6 @@
 """The admin API of a running node: membership changes, leadership transfer, checkpoints and diagnostics.
 
-    boreal node member … --data DIR ──reads DIR/control.json──▶ POST /control/… with the token ──▶ Replica
+    boreal data scrub … --data DIR  ──reads DIR/control.json──▶ POST /control/… with the token ──▶ Replica
 
 Only users who can read the data directory may send admin requests: at startup the node writes a fresh token there, in a
 file readable only by its owner. Membership changes must be made on the leader (`journal.raft.membership`). Any other

@@ -109,11 +109,7 @@ def plan(
         return Plan(base, chain[-1:], end.commit_ts)
     if base is None and chain[0].first > 1:
         if bases:
-            raise NoPath(
-                "the backup has the tables at that point only in one piece: restore it into members that have all "
-                "roles, without --storage-nodes; then add storage nodes, and restart the members with "
-                'roles = ["journal"]'
-            )
+            raise NoPath("the backup has the tables at that point only in one piece, so one host must restore them all")
         raise Unreachable(
             f"the backup lacks the events before position {chain[0].first} and has no base snapshot between that "
             "position and the restore point"

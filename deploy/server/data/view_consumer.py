@@ -189,9 +189,8 @@ def _require_replicas(view: StorageView) -> None:
     if lacking or not ranges:
         why = f"no storage node served the range {lacking[0].name}" if lacking else "it had no ranges"
         raise RolesRefused(
-            f'roles = ["journal"] would delete this member\'s tables, but when it stopped, {why}',
-            "Start it with its former roles, add storage nodes, and wait until `boreal status` shows a serving replica "
-            "of every range. Then change the roles.",
+            f"this member is to give up its tables, but when it stopped, {why}",
+            "Keep its files. `boreal status` shows which storage nodes of the cluster are missing.",
         )
 
 

@@ -159,17 +159,17 @@ def storage_problems(storage: Overview) -> Iterator[str]:
     if count := readable.count(0):
         yield (
             f"{count} of {len(readable)} ranges cannot be read, because none of their replicas is serving. Statements "
-            "that need them fail. Start their storage nodes."
+            "that need them fail. Start the hosts of their storage nodes."
         )
     for node in storage.nodes:
         if not node.is_reachable and (node.replicas or not node.is_draining):
             yield (
                 f"Storage node {node.name} ({node.address}) cannot be reached. Its replicas are rebuilt elsewhere "
                 "after replica_lost_seconds, if its region has a spare node. "
-                f"If it is gone for good, run `boreal node storage drain {node.name}`."
+                "If its host is gone for good, run `boreal fleet drain HOST`."
             )
         elif node.disk_free_bytes is not None and node.disk_free_bytes < DISK_FREE_MIN * (node.disk_total_bytes or 0):
-            yield f"The disk of storage node {node.name} is more than {1 - DISK_FREE_MIN:.0%} full. Add a storage node."
+            yield f"The disk of storage node {node.name} is more than {1 - DISK_FREE_MIN:.0%} full. Add a host."
     if count := readable.count(1):
         yield (
             f"{count} of {len(readable)} ranges have only one serving replica. If its disk fails, they must be rebuilt "

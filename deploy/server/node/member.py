@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 
 from deploy.server.admin.api import RangeLocation, RangeLocations
 from deploy.server.backup import status_file
-from deploy.server.config import Config
+from deploy.server.config import MOVE_GUIDE, Config, ConfigError
 from deploy.server.data import scrub
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.erasure import ERASED_NAME
@@ -41,8 +41,10 @@ from deploy.server.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.callbacks import result_of
 from journal.configuration import Peer
-from journal.errors import HistoryDiffers
+from journal.environment import Disk
+from journal.errors import CorruptData, HistoryDiffers
 from journal.event import Proposal, Verdict, Write
+from journal.raft.identity import known_peers
 from journal.remote.sql_node_services import SqlNodeServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from journal.trusted_time import ClockReport, TrustedClock
@@ -50,6 +52,7 @@ from storage.disk_room import DiskRoom
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import RangeMap
 from storage.ranges.read_requests import OVERVIEW
+from storage.ranges.replica_files import RANGES_NAME
 from storage.ranges.reports import Overview
 from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
 
@@ -90,6 +93,8 @@ class Member(JournalPart):
         """Open the view and the replica, and replay the events that the view lacks."""
         config, context, closing = self.config, self.context, self.context.closing
         began = time.perf_counter()
+        if not config.node.members:
+            _refuse_cluster_directory(context.environment.disk, context.directory)
         # An empty member is stopped by its peers. A single node would start as an empty database.
         records = () if config.node.members else (status_file.FILE, scrub.FILE)
         require_journal(context.environment.disk, context.directory, records)
@@ -438,6 +443,23 @@ def _fetch_base(address: str, bounds: Bounds, path: Path, first: int, last: int)
     from deploy.server.backup.rebuild import fetch_base  # a node starts sooner without it
 
     return fetch_base(address, bounds, path, first, last)
+
+
+def _refuse_cluster_directory(disk: Disk, directory: Path) -> None:
+    """Raise ConfigError if a single node is started on the directory of a cluster's member or storage node."""
+    if (directory / RANGES_NAME).is_dir() and not (directory / "journal").is_dir():
+        owner = "a storage node"
+    else:
+        try:
+            peers = known_peers(disk, str(directory / "journal"))
+        except (OSError, CorruptData):
+            return  # The directory is new, or the journal's recovery repairs or reports the file.
+        if not peers:
+            return
+        owner = f"a member of a cluster with {', '.join(peers)}"
+    refusal = ConfigError(f"{directory} belongs to {owner}, and only a fleet runs clusters")
+    refusal.next_step = f"To move the cluster into a fleet, or to continue it as a single node, see {MOVE_GUIDE}."
+    raise refusal
 
 
 def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:

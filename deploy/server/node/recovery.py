@@ -1,50 +1,77 @@
-"""Continues a cluster from one member after its majority has been lost (`boreal node member recover`)."""
+"""Turns the data directory of a cluster's member into that of a single node (`boreal node recover`)."""
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 from deploy.server.backup.listing import exact_time
 from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
-from deploy.server.data.view_consumer import install_received_base
+from deploy.server.data.view_consumer import BASE_NAME, VIEW_NAME, install_received_base
 from deploy.server.data_directory import lock, refuse_unfinished
 from deploy.server.keys.directory import unlock_for_command
 from deploy.server.node.member import replica_settings
-from journal.configuration import Peer
+from journal.errors import CorruptData
+from journal.feeds.base_transfer import RECEIVED_FILES_NAME
 from journal.runtime import survivor
 from journal.runtime.host import SystemDisk
+from storage.encoding.bounds import ALL_KEYS, NO_KEYS
+from storage.view import StorageView
+
+logger = logging.getLogger(__name__)
 
 
-def recover_member(config: Config, confirm: Callable[[str], None]) -> None:
-    """Apply all entries of a stopped member's Raft log and, unless it is a witness, make it the only voter.
+def recover_member(config: Config, confirm: Callable[[str], None]) -> bool:
+    """Apply all entries of a stopped member's Raft log and, if it has the tables, make it a single node.
 
     Args:
+        config: Gives the directory, and the limits under which the cluster has decided its conflicts.
         confirm: Gets a description of the member's journal before anything is changed, and raises to prevent that.
 
+    Returns:
+        Whether the member has the tables. If not, its journal stays on its timeline, so it can continue a backup.
+
     Raises:
-        BorealError, OSError: The configuration does not allow it, or the directory is in use or damaged.
+        BorealError, OSError: The directory has no journal, or is in use or damaged.
     """
-    node, directory, disk = config.node, Path(config.node.data_directory), SystemDisk()
-    if not node.members or "journal" not in node.roles:
-        raise ConfigError(f"roles: {node.name} is a {node.kind}, but only a voter of a cluster can be recovered")
-    if node.generation == 1:
-        raise ConfigError("generation: the member needs one that has never been used, which keeps the old members out")
+    directory, disk = Path(config.node.data_directory), SystemDisk()
     if directory.stat().st_uid != os.geteuid():
         raise PermissionError(f"run this command as the owner of {directory}, so that the node can open the new files")
     os.umask(0o077)
     unlock_for_command(directory)
     if not (directory / "journal").is_dir():
-        raise ConfigError(f"data_directory: {directory} holds no journal, so this member has not survived")
+        refusal = ConfigError(f"{directory} holds no journal")
+        refusal.next_step = "Name the data directory of a member. Gateways and storage nodes cannot be recovered."
+        raise refusal
+
     with lock(directory):
         refuse_unfinished(directory)
-        install_received_base(disk, directory, has_tables=node.has_all_tables)
+        has_tables = _has_tables(directory)
+        install_received_base(disk, directory, has_tables=has_tables)
         settings = replica_settings(config, DiskSpace(directory, None))
         position, commit_ts = survivor.survey(disk, settings)
-        confirm(f"{node.name} has the transactions up to position {position}, {exact_time(commit_ts)}")
-        if node.is_witness:
-            survivor.complete_events(disk, settings)
+        confirm(f"{directory} has the transactions up to position {position}, {exact_time(commit_ts)}")
+
+        if has_tables:
+            survivor.found_cluster(disk, settings, founders=[])
         else:
-            survivor.found_cluster(disk, settings, Peer(node.name, *node.peer_address))
+            survivor.complete_events(disk, settings)
+    return has_tables
+
+
+def _has_tables(directory: Path) -> bool:
+    """Check whether a stopped member is a full one. A witness has no storage view, and others have only the catalog."""
+    # A member that was joining, or rebuilding its view, may have only a base snapshot.
+    for path in (directory / name for name in (VIEW_NAME, BASE_NAME, RECEIVED_FILES_NAME)):
+        if path.is_dir():
+            try:
+                with closing(StorageView(path, bounds=NO_KEYS)) as view:
+                    return view.bounds == ALL_KEYS
+            except CorruptData as error:
+                logger.warning("%s; the node will try to rebuild its tables from the journal", error)
+                return True
+    return False

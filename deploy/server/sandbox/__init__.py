@@ -1,1 +1,1 @@
-"""A local cluster of real processes, with injected network and disk faults."""
+"""Network, clock and disk faults that can be injected into a fleet on one machine."""

@@ -39,6 +39,7 @@ from msgspec import Meta
 from deploy.server.sandbox.timer import ExactTimer
 from journal.configuration import Peer
 from journal.environment import CONNECT_SECONDS_MAX, ConnectionHandler, Listening, Network
+from journal.errors import BorealError
 from journal.runtime.host import SystemClock
 
 logger = logging.getLogger(__name__)
@@ -49,6 +50,12 @@ CUT_SECONDS_MAX = 3.0
 _CHUNK_BYTES = 256 << 10
 _ROUND_TRIPS_TO_CONNECT = 2
 _TOPOLOGY = ("delays_ms", "return_delays_ms", "jitter_ms", "added_ports")
+
+
+class ClusterError(BorealError):
+    """A fleet on this machine cannot be started, or a fault cannot be injected. The message gives the reason."""
+
+    sqlstate = "F0000"
 
 
 class Delay(NamedTuple):

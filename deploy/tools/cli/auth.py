@@ -19,7 +19,7 @@ DAYS_MAX = 36_500
 def cert() -> None:
     """Create certificates and token signing keys.
 
-    Certificates authenticate cluster members to each other, and clients to the cluster.
+    Certificates authenticate a single node to its clients, and clients to the node. A fleet creates its own.
     """
 
 
@@ -29,7 +29,7 @@ def cert() -> None:
 def cert_ca(out: Path, days: int | None) -> None:
     """Create a certificate authority (CA).
 
-    Keep ca.key off the nodes: anyone who has it can issue member certificates.
+    Keep ca.key off the nodes: anyone who has it can issue certificates.
     """
     from deploy.server.certificates import AUTHORITY_DAYS, make_authority
 
@@ -45,13 +45,13 @@ def cert_ca(out: Path, days: int | None) -> None:
     multiple=True,
     required=True,
     metavar="ADDRESS",
-    help="Address at which other members connect to the node; may be repeated.",
+    help="Address at which clients connect to the node; may be repeated.",
 )
 @directory_option("--ca", required=True, help="Directory of the CA.")
 @directory_option("--out", required=True, help="Output directory.")
 @click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity period in days [default: 825].")
 def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int | None) -> None:
-    """Create a certificate for node NAME.
+    """Create a server certificate for the PostgreSQL and HTTP ports of node NAME.
 
     Writes NAME.pem, NAME.key and a copy of ca.pem.
     """
@@ -69,7 +69,7 @@ def cert_node(name: str, hosts: tuple[str, ...], ca: Path, out: Path, days: int 
 def cert_client(role: str, ca: Path, out: Path, days: int | None) -> None:
     """Create a client certificate for logging in as ROLE.
 
-    Writes ROLE.pem, ROLE.key and a copy of ca.pem. The certificate cannot be used as a member certificate.
+    Writes ROLE.pem, ROLE.key and a copy of ca.pem. The certificate cannot be used as a server certificate.
     """
     from deploy.server.certificates import CLIENT_DAYS, make_client
 

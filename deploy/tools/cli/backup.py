@@ -151,7 +151,6 @@ def take(
     directory = node_directory(data, cluster)
     reachable = lend_to_account(address, directory)
     become_account(directory)
-    _refuse_local_cluster(directory)
     logs.configure()
     with exit_on_sigterm(), keep_awake(directory):  # --follow only reads files, so it lets a cluster sleep
         unlock_for_command(directory)
@@ -192,17 +191,6 @@ def _scrub_between_uploads(taker: BackupWriter, seconds: float) -> int:
         logger.warning("could not read the backup in full: %s", explain(error))
     taker.refresh()
     return count + taker.advance()
-
-
-def _refuse_local_cluster(directory: Path) -> None:
-    if (directory / "cluster.json").exists() and not (directory / "data").is_dir():  # `boreal serve` has both
-        from deploy.server.sandbox.local_cluster import LocalCluster
-
-        cluster = LocalCluster.open(directory)
-        name = next(each.name for each in cluster.nodes if each.is_member and not each.witness)
-        raise CommandError(
-            f"{directory} holds a local cluster", f"Name the directory of one member: --data {cluster.data(name)}"
-        )
 
 
 def _recorder(taker: BackupWriter, directory: Path, address: str, again_seconds: float) -> Callable[[], None]:
@@ -428,12 +416,6 @@ def key(file: Path) -> None:
     is_flag=True,
     help="Skip older history: start the journal at the newest base snapshot before the restore point.",
 )
-@click.option(
-    "--storage-nodes",
-    default="",
-    metavar="NAME,…",
-    help="For members without tables: the new storage nodes that share the ranges. Give the same list on every host.",
-)
 @click.option("--kms-key", metavar="URI", help="Encrypt the new data directory with this key.")
 @key_option
 def restore(
@@ -442,14 +424,12 @@ def restore(
     data_directory: str | None,
     config_file: Path | None,
     recent: bool,
-    storage_nodes: str,
     kms_key: str | None,
     key: Path | None,
 ) -> None:
     """Restore a backup into a new data directory. Start a node on that directory afterward.
 
-    To restore a cluster, run this command with the same --at on every host. The restored cluster needs a new
-    `generation` setting.
+    To restore it as a cluster of a fleet instead, use `boreal service restore-cluster`.
     """
     from deploy.server.backup.encryption import KEYS
     from deploy.server.backup.listing import exact_time
@@ -460,21 +440,11 @@ def restore(
     config = configuration.load(config_file, os.environ, {"data_directory": data_directory, "kms_key": kms_key})
     os.umask(0o077)
     with progress_bars() as progress:
-        names = {name.strip() for name in storage_nodes.split(",")} - {""}
         target = open_backup(address, key=key).with_kms_keys()
-        restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress, storage_nodes=names)
+        restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress)
     if target.items(KEYS) and not config.encryption.kms_key:
         click.echo("warning: a KMS key protects the backup, but the restored node has no kms_key", err=True)
-    if not config.node.is_member:
-        if restored.range_count:
-            what = f"{restored.range_count} ranges at position {restored.position}, {exact_time(restored.commit_ts)}"
-        else:
-            what = "no ranges; the node gets its share when the cluster runs"
-        click.echo(f"restored into {config.node.data_directory}: {what}")
-        return
-    if config.node.is_witness:  # a witness needs only the end of the journal, which may contain no events
-        positions = f"a witness at position {restored.position}"
-    elif restored.first > restored.position:
+    if restored.first > restored.position:
         positions = f"the tables at position {restored.position}"
     else:
         positions = f"positions {restored.first} to {restored.position}"

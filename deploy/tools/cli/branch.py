@@ -13,7 +13,6 @@ from deploy.server import config as configuration
 from deploy.server.admin.api import keep_awake
 from deploy.server.confinement import lend_to_account
 from deploy.tools.cli.discovery import (
-    admin_directory,
     data_option,
     node_directory,
     program,
@@ -39,7 +38,6 @@ def branch(directory: Path, source: Path | None, kms_key: str | None, as_json: b
     source = node_directory(source)
     reachable = lend_to_account(str(directory), source)
     become_account(source)
-    source = admin_directory(source)
     config = configuration.load(None, {}, {"data_directory": reachable, "kms_key": kms_key})
     with keep_awake(source):
         made = create_branch(source, config)

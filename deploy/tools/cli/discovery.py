@@ -3,8 +3,8 @@
 Without a target, every command searches in this order (`running_directory`):
 
 1. the directory in BOREAL_DATA_DIRECTORY, which `boreal start` and `boreal serve` also use;
-2. whichever of ./boreal-data, ./boreal-cluster and ./boreal-service is running (it is an error if several are);
-3. if none of them exists, the node or fleet that is installed on this host, or else the demo on the default port.
+2. whichever of ./boreal-data and ./boreal-service is running (it is an error if both are);
+3. if neither exists, the node or fleet that is installed on this host, or else the demo on the default port.
 
 In the last case, a command that needs no files also tries the socket in /run/boreal and the default port.
 
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     from deploy.control.service.client import ServiceClient
 
 NODE_DIRECTORY = Path(Config().node.data_directory)
-CLUSTER_DIRECTORY = Path("./boreal-cluster")
 FLEET_DIRECTORY = Path("./boreal-service")
 INSTALLED_NODE, INSTALLED_FLEET = Path("/var/lib/boreal"), Path("/var/lib/boreal-service")
 INSTALLED_SOCKETS = Path("/run/boreal")
@@ -65,10 +64,8 @@ def without_options(*, is_dsql_only: bool = False) -> Target:
     return replace(from_parameters({}), **place)
 
 
-def local(node: str | None = None) -> Target:
-    """Find the local node, or the node of ./boreal-cluster that has the name `node`."""
-    if node is not None:
-        return in_directory(CLUSTER_DIRECTORY, node)
+def local() -> Target:
+    """Find the local node."""
     directory = running_directory(fleets=False)
     if directory == INSTALLED_NODE or not (directory or directory_here()):
         with contextlib.suppress(CommandError):  # no node is installed on this host
@@ -92,14 +89,14 @@ def running_directory(*, nodes: bool = True, fleets: bool = True) -> Path | None
     if named := os.environ.get("BOREAL_DATA_DIRECTORY"):
         return Path(named)  # even if it is stopped
     if directory_here():  # even a stopped database here is more likely meant than another one
-        return choose(NODE_DIRECTORY, CLUSTER_DIRECTORY, FLEET_DIRECTORY)
+        return choose(NODE_DIRECTORY, FLEET_DIRECTORY)
     installed = [each for each in (INSTALLED_NODE, INSTALLED_FLEET) if os.access(each / LOCK_NAME, os.R_OK)]
     return choose(*installed) or choose(*filter(_has_default_port, running_demos()))
 
 
 def directory_here() -> Path | None:
     """Return a default directory that exists in the working directory, whether it is running or not, or None."""
-    return next(filter(os.path.exists, (FLEET_DIRECTORY, NODE_DIRECTORY, CLUSTER_DIRECTORY)), None)
+    return next(filter(os.path.exists, (FLEET_DIRECTORY, NODE_DIRECTORY)), None)
 
 
 def _has_default_port(demo: Path) -> bool:
@@ -221,16 +218,6 @@ def _refuse_fleet(directory: Path) -> None:
         )
 
 
-def admin_directory(directory: Path) -> Path:
-    """Return `directory` or, if it holds a local cluster, the data directory of a member for admin requests."""
-    if not (directory / "cluster.json").exists():
-        return directory
-    from deploy.server.sandbox.local_cluster import LocalCluster
-
-    cluster = LocalCluster.open(directory)
-    return cluster.data(cluster.member_for_admin())
-
-
 def is_running(directory: Path) -> bool:
     """Check whether a process uses the data directory."""
     return directory.is_dir() and bool(holder(directory) or holder(directory / LAUNCHER_NAME))
@@ -244,25 +231,14 @@ def at_socket(directory: Path) -> Target:
     raise CommandError(f"no node has a socket in {directory}", START_HINT)
 
 
-def in_directory(directory: Path, node: str | None = None) -> Target:
-    """Return the node that runs in a data directory, or a node of the local cluster in that directory.
+def in_directory(directory: Path) -> Target:
+    """Return the node that runs in a data directory.
 
     A cluster of `boreal serve` is woken, and stays awake until this process exits.
 
     Raises:
         BorealError: No such node is running, or it does not accept SQL connections.
     """
-    if node is not None or (directory / "cluster.json").exists():
-        from deploy.server.sandbox.local_cluster import HOST, LocalCluster
-
-        cluster = LocalCluster.open(directory)
-        chosen = cluster.node_for_clients(node)
-
-        def nodes(target: Target) -> dict[str, Target]:
-            serving = [chosen] if node else [each for each in cluster.nodes if each.runs_sql]
-            return {each.name: replace(target, port=each.pg_port, http_url=each.url) for each in serving}
-
-        return Target(HOST, chosen.pg_port, find_places=nodes)
     _refuse_fleet(directory)
     _UNTIL_EXIT.enter_context(keep_awake(directory))
     if holder(directory) is None:
@@ -271,7 +247,7 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
     if not control.pg_port:
         raise CommandError(
             f"the node in {directory} does not accept SQL connections",
-            "If it is still starting, try again. If it lacks the role frontend, connect to a node that has it.",
+            "If it is still starting, try again. If it belongs to a fleet, name its cluster instead.",
         )
     return Target(control.pg_host, control.pg_port, http_url=control.url if control.url.startswith("http") else "")
 
@@ -291,7 +267,7 @@ def data_option(directory: Path) -> str:
 
 
 def sql_command(directory: Path) -> str:
-    """Return the `boreal sql` command for the node or cluster in `directory`, with --data only if it is needed."""
+    """Return the `boreal sql` command for the node in `directory`, with --data only if it is needed."""
     with contextlib.suppress(BorealError, OSError):  # the search is ambiguous or fails, so the option is needed
         if local().port == in_directory(directory).port:
             return f"{program()} sql"

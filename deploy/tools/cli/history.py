@@ -14,7 +14,7 @@ import msgspec
 from deploy.server.admin.api import ControlError, ErasureOrder, ErasureStatus, keep_awake, send_erasure_request
 from deploy.server.data.branches import update_branches
 from deploy.tools.cli.backup import open_backup
-from deploy.tools.cli.discovery import admin_directory, node_directory
+from deploy.tools.cli.discovery import node_directory
 from deploy.tools.cli.errors import CommandError, NumberRange, explain
 from deploy.tools.cli.options import (
     DefaultCommandGroup,
@@ -132,7 +132,6 @@ def erase(
     from deploy.server.backup.listing import exact_time
 
     become_account(directory := node_directory(data, cluster))
-    directory = admin_directory(directory)
     before_us = _parse_time(before) if before is not None else 0
     losses = [f"erase all history before {before}"] if before_us else []
     losses += ["invalidate the slots that need it"] * expire_slots + ["delete earlier restore points"] * expire_backups

@@ -35,10 +35,9 @@ def load(name: str | None, workload: str, users: int, seconds: int | None, web: 
       boreal load shop
       boreal sandbox kill us-east-1      # in another terminal
 
-    The command prints the throughput and latency of each region every second, or those of each node of a sandbox or
-    host of a URL. It works in a new schema, boreal_load_…, which it drops if the final check passes. Its writes stay in
-    the journal, and appear in change streams. It finds the database as `boreal sql` does. The profile dsql-strict
-    refuses its tables.
+    The command prints the throughput and latency of each region every second, or those of each host of a URL. It works
+    in a new schema, boreal_load_…, which it drops if the final check passes. Its writes stay in the journal, and appear
+    in change streams. It finds the database as `boreal sql` does. The profile dsql-strict refuses its tables.
 
     Exit status: 0 if every available region has all acknowledged writes; 1 otherwise.
     """

@@ -33,7 +33,7 @@ from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
 from deploy.tools.cli.branch import branch
 from deploy.tools.cli.debug import debug
-from deploy.tools.cli.discovery import NODE_DIRECTORY, admin_directory, node_directory
+from deploy.tools.cli.discovery import NODE_DIRECTORY, node_directory
 from deploy.tools.cli.errors import (
     CommandError,
     errors_as_json,
@@ -50,8 +50,8 @@ from deploy.tools.cli.import_command import import_database
 from deploy.tools.cli.key import key as key_commands
 from deploy.tools.cli.load import load
 from deploy.tools.cli.mcp import mcp
-from deploy.tools.cli.node import member, storage
 from deploy.tools.cli.options import file_option, json_option, option
+from deploy.tools.cli.recover import recover
 from deploy.tools.cli.remembered import recall, remember
 from deploy.tools.cli.salvage import salvage
 from deploy.tools.cli.sandbox import sandbox
@@ -369,7 +369,6 @@ def verify(
     report: Report | RangesReport
     with errors_as_json(as_json, {"ok": False}), exit_on_sigterm():
         directory = node_directory(data_directory)
-        directory = admin_directory(directory) if cluster else directory
         unlock_for_command(directory)
         if cluster:
             from deploy.server.backup.verify_cluster import verify_cluster
@@ -399,7 +398,7 @@ _GROUPS = (
         [backup, branch, export, history, import_database, restore, salvage, scrub, undo, usage, verify],
         help="Back up, restore, import, export and check data, and show or undo its changes.",
     ),
-    click.Group("node", [debug, member, storage], help="Diagnose a node, and manage members and storage nodes."),
+    click.Group("node", [debug, recover], help="Diagnose a node, or open the files of a cluster's member."),
     click.Group("auth", [access_key, cert, key_commands, token], help="Manage credentials and encryption keys."),
 )
 for _command in (

@@ -28,7 +28,7 @@ import msgspec
 
 from deploy.control.service.metrics import SERVICE_GAUGES
 from deploy.control.service.settings import CLUSTER_DEFAULTS, CLUSTER_TUNABLE, ServiceSettings
-from deploy.server.config import SECTIONS
+from deploy.server.config import FLEET_SETTINGS, SECTIONS, RangeSettings
 from deploy.server.monitoring.alerts import rules_file
 from deploy.server.monitoring.dashboard import dashboard_file
 from deploy.server.monitoring.metrics import METRICS
@@ -113,9 +113,6 @@ def _kind(hint: object) -> str:
         return "list; each " + _kind(typing.get_args(hint)[0])
     if origin in (typing.Union, types.UnionType):
         return " or ".join(_kind(each) for each in typing.get_args(hint))
-    if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-        fields = typing.get_type_hints(hint, include_extras=True)
-        return "table with " + ", ".join(f"{_code(name)} ({_kind(fields[name])})" for name in hint.__struct_fields__)
     return {str: "text", int: "integer", float: "number", bool: "boolean"}[typing.cast("type[object]", hint)]
 
 
@@ -138,6 +135,8 @@ def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Comma
     for field in (field for model in models for field in msgspec.structs.fields(model)):
         if (field.name in STABLE_SETTINGS) != stable:
             continue
+        if field.name in FLEET_SETTINGS and models is SECTIONS:
+            continue
         name, default = field.name, field.default_factory() if field.default is msgspec.NODEFAULT else field.default
         shown = ", ".join(default) if isinstance(default, tuple | dict) else default
         flag = f" Flag: {_code(flags[name])}." if name in flags else ""
@@ -145,12 +144,16 @@ def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Comma
     return _table(("setting", "meaning"), rows)
 
 
+def _cluster_default(name: str) -> str:
+    """Describe the default of a key of `cluster_settings`, and its meaning if a single node lacks the setting."""
+    if name in FLEET_SETTINGS:
+        return f"{_code(getattr(RangeSettings(), name))}. {setting_meanings(RangeSettings)[name]}"
+    return _code(CLUSTER_DEFAULTS[name]) if name in CLUSTER_DEFAULTS else "as for a node"
+
+
 def settings_page() -> str:
     """Generate docs/reference/settings.md."""
-    tunable = [
-        (_code(name), _code(CLUSTER_DEFAULTS[name]) if name in CLUSTER_DEFAULTS else "as for a node")
-        for name in sorted(CLUSTER_TUNABLE)
-    ]
+    tunable = [(_code(name), _cluster_default(name)) for name in sorted(CLUSTER_TUNABLE)]
     return f"""# Settings
 
 Most installations need only the stable settings in the first two tables, which keep their meaning from release to

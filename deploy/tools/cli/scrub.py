@@ -12,7 +12,7 @@ import msgspec
 from deploy.server.admin.api import ControlError, ScrubOrder, keep_awake, read_control_file, send_scrub_request
 from deploy.server.data.scrub import PLACES, Place, PlaceStatus, scrub_problems
 from deploy.server.data_directory import holder
-from deploy.tools.cli.discovery import admin_directory, node_directory
+from deploy.tools.cli.discovery import node_directory
 from deploy.tools.cli.errors import errors_as_json
 from deploy.tools.cli.options import directory_option, json_option
 
@@ -36,7 +36,7 @@ def scrub(places: tuple[Place, ...], data: Path | None, as_json: bool) -> None:
     from deploy.server.monitoring.status import scrub_text
 
     with errors_as_json(as_json, {"ok": False}):
-        found = scrub_now(admin_directory(node_directory(data)), places or PLACES)
+        found = scrub_now(node_directory(data), places or PLACES)
     problems = scrub_problems(found)
     if as_json:
         click.echo(msgspec.json.encode({"ok": not problems, "scrub": found, "problems": problems}))

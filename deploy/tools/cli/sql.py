@@ -27,8 +27,7 @@ _CONNECTION_OPTIONS = (
     click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1]."),
     click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="N", help="Port [default with --host: 5433]."),
     click.option("-U", "--user", metavar="ROLE", help="Role to connect as [default: postgres]."),
-    directory_option("--data", help="Directory of a running node, fleet or sandbox."),
-    click.option("--node", metavar="NAME", help="Node of the local cluster [default: any node that is ready]."),
+    directory_option("--data", help="Directory of a running node or fleet."),
     directory_option("--socket", help="Directory of the node's Unix socket."),
 )
 
@@ -54,7 +53,6 @@ def find_target(
     port: int | None,
     user: str | None,
     data: Path | None,
-    node: str | None,
     socket: Path | None,
     cluster: str | None = None,
     region: str | None = None,
@@ -71,9 +69,9 @@ def find_target(
     if cluster is None and urls and is_cluster_name(urls[0]):
         cluster, *urls = urls
     if cluster is not None:
-        if urls or has_address or socket or node:
+        if urls or has_address or socket:
             raise click.UsageError(
-                f"cluster {cluster} excludes a URL, --host, --port, --socket or --node, and another name; use --region"
+                f"cluster {cluster} excludes a URL, --host, --port or --socket, and another name; use --region"
             )
         if not is_dsql_only:
             warn_of_ignored_variables("a cluster is named")
@@ -85,11 +83,9 @@ def find_target(
         return dataclasses.replace(places[region], find_places=lambda target: {region: target})
     if region is not None:
         raise click.UsageError("--region requires the name of a cluster; `boreal cluster list` shows them")
-    if len(urls) + has_address + (socket is not None) + (data is not None or node is not None) > 1:
-        raise click.UsageError(
-            "name the node in only one way: a URL, --host and --port, --socket, or --data and --node"
-        )
-    if (socket or data or node) and not is_dsql_only:
+    if len(urls) + has_address + (socket is not None) + (data is not None) > 1:
+        raise click.UsageError("name the node in only one way: a URL, --host and --port, --socket, or --data")
+    if (socket or data) and not is_dsql_only:
         warn_of_ignored_variables("an option names the node")
     if urls or has_address:
         address = {name: str(value) for name, value in (("host", host), ("port", port)) if value is not None}
@@ -97,9 +93,9 @@ def find_target(
     elif socket is not None:
         target = discovery.at_socket(socket)
     elif data is not None:
-        target = discovery.in_directory(data, node)
+        target = discovery.in_directory(data)
     else:
-        target = discovery.without_options(is_dsql_only=is_dsql_only) if node is None else discovery.local(node)
+        target = discovery.without_options(is_dsql_only=is_dsql_only)
     return dataclasses.replace(target, user=user or target.user, database=database or target.database)
 
 
@@ -127,7 +123,7 @@ def sql(
       boreal sql postgresql://mona@db.example.com:5433/shop -c "TABLE orders"
 
     Without a cluster, a URL, --host, --port, --data or --socket, the command uses the node that PGHOST and PGPORT name,
-    or else the one that `boreal status` finds. libpq's other variables apply too, except with a cluster, --data, --node
+    or else the one that `boreal status` finds. libpq's other variables apply too, except with a cluster, --data
     and --socket. Those of a dsql.env apply only to DSQL endpoints. A password comes from the URL, PGPASSWORD or
     ~/.pgpass. Several hosts are tried in order.
 
@@ -141,9 +137,7 @@ def sql(
     """
     urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
     texts = [each for each in arguments if each not in urls]
-    is_named = urls or any(
-        connection[name] for name in ("host", "port", "socket", *(() if commands else ("cluster", "node")))
-    )
+    is_named = urls or any(connection[name] for name in ("host", "port", "socket", *(() if commands else ("cluster",))))
     if texts and not is_named and is_cluster_name(texts[0]) and texts[0].lower() not in _ONE_WORD_STATEMENTS:
         urls.append(texts.pop(0))
     if len(texts) > (0 if commands else 1):

@@ -18,7 +18,7 @@ from pg8000.exceptions import DatabaseError, InterfaceError
 from pg8000.native import Connection
 from rich.cells import cell_len
 
-from deploy.tools.cli.discovery import CLUSTER_DIRECTORY, NODE_DIRECTORY, START_HINT
+from deploy.tools.cli.discovery import NODE_DIRECTORY, START_HINT
 from deploy.tools.cli.errors import CommandError, describe
 from deploy.tools.cli.target import Target
 from journal import system
@@ -78,7 +78,7 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
         except OSError as error:
             if target.is_guess:
                 raise CommandError(
-                    f"found no running node in ./{NODE_DIRECTORY}, in ./{CLUSTER_DIRECTORY} or on port {target.port}",
+                    f"found no running node in ./{NODE_DIRECTORY} or on port {target.port}",
                     START_HINT,
                 ) from None
             raise _Unavailable(f"could not connect to {place}: {error}") from error

@@ -1,4 +1,4 @@
-"""The `boreal status` and `boreal stop` commands, for a node, a fleet or a sandbox."""
+"""The `boreal status` and `boreal stop` commands, for a node or a fleet."""
 
 from __future__ import annotations
 
@@ -25,7 +25,6 @@ from deploy.tools.cli.errors import (
 from deploy.tools.cli.fleet import scrub_lines, show_fleet
 from deploy.tools.cli.hosts import hosts_status
 from deploy.tools.cli.options import become_account, directory_option, file_option, json_option, option, seconds_option
-from deploy.tools.cli.sandbox import cluster_status
 
 if TYPE_CHECKING:
     from deploy.server.monitoring.status import NodeStatus
@@ -43,7 +42,7 @@ DEFAULT_URL = "http://127.0.0.1:8433"
 @click.option(
     "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
 )
-@directory_option("--data", help="Directory of a node, fleet or sandbox.")
+@directory_option("--data", help="Directory of a node or fleet.")
 @file_option("--inventory", help="Ask the fleet of this inventory, over SSH.")
 @json_option
 def status(
@@ -51,9 +50,9 @@ def status(
 ) -> None:
     """Show the status of a node, of a fleet, or of a fleet's CLUSTER.
 
-    Without an option, this and the other commands use BOREAL_DATA_DIRECTORY, or whichever of ./boreal-data,
-    ./boreal-service and ./boreal-cluster is running. If none of them exists, they use what is installed on this host,
-    or else the node on the default port.
+    Without an option, this and the other commands use BOREAL_DATA_DIRECTORY, or whichever of ./boreal-data and
+    ./boreal-service is running. If neither exists, they use what is installed on this host, or else the node on the
+    default port.
 
     Exit status: 0 if the node is ready, or if any one host of the fleet may be stopped; 1 otherwise.
     """
@@ -82,11 +81,7 @@ def status(
         if data is None:
             report = _fetch_status(DEFAULT_URL if url is None else url, ca)
         else:
-            member = discovery.admin_directory(data)
-            if member != data and not as_json:  # a sandbox, whose table of nodes fails unless all are ready
-                click.get_current_context().invoke(cluster_status, names=(), data=data, as_json=False)
-                click.echo()
-            report = _local_status(member)
+            report = _local_status(data)
     if as_json:
         click.echo(msgspec.json.encode(report))
     else:
@@ -151,11 +146,11 @@ def _fetch_status(url: str, ca: str | None) -> NodeStatus:
 
 
 @click.command()
-@directory_option("--data", help="Directory of the node, fleet or sandbox [default: as for `boreal status`].")
+@directory_option("--data", help="Directory of the node or fleet [default: as for `boreal status`].")
 @seconds_option("--timeout", "seconds_max", type=NumberRange(0, 86_400), default=60.0, help="How long to wait.")
 @json_option
 def stop(data: Path | None, seconds_max: float, as_json: bool) -> None:
-    """Stop a node, fleet or sandbox after its open transactions have finished.
+    """Stop a node or fleet after its open transactions have finished.
 
     Sends SIGTERM and waits for the exit. A demo then deletes its data. Hosts on other machines keep running.
 

@@ -64,7 +64,7 @@ def stream(
     If a region or node fails or is cut off, the command continues on another, without a gap or a duplicate. It gives up
     after 10 minutes without progress. To resume later, pass the `cursor` of the last line to --from.
 
-    The command finds a cluster, local node or sandbox as `boreal sql` does. For other nodes of one database, give the
+    The command finds a cluster or a local node as `boreal sql` does. For other nodes of one database, give the
     URLs of their HTTP ports. PGDATABASE, PGUSER, PGPASSWORD and PGSSLROOTCERT apply to those.
     """
     if names and all(name.startswith(("http://", "https://")) for name in names):

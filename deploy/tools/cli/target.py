@@ -47,7 +47,7 @@ class Target:
         tcp_options: (name, value) of libpq's options for keepalives and `tcp_user_timeout`, if they are given.
         others: The (host, hostaddr, port) to try in order if this one is not available.
         http_url: Where the same database serves HTTP, or "" if that is unknown. Without a port, `port` applies.
-        find_places: Implements `places` for a fleet's cluster or a sandbox.
+        find_places: Implements `places` for a fleet's cluster.
     """
 
     host: str = Config().ports.pg_host
@@ -77,7 +77,7 @@ class Target:
         return [replace(self, host=host, hostaddr=address, port=port, others=()) for host, address, port in addresses]
 
     def places(self) -> dict[str, Target]:
-        """Return the same login for each region of a cluster, node of a sandbox, or else host, by its name."""
+        """Return the same login for each region of a cluster, or else for each host, by its name."""
         if self.find_places is not None:
             return self.find_places(self)
         if self.host.startswith("/"):

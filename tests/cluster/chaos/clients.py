@@ -16,10 +16,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from itertools import count
 from random import Random
 
-from deploy.server.sandbox.local_cluster import NodePlace
 from tests.checker.history import Append, Isolation, Outcome, ReadList, ReadRegister, Write
 from tests.cluster.chaos.recorder import Attempt, Recorder, now_us
 from tests.cluster.chaos.sessions import Gone, Refused, Session
+from tests.local_cluster import NodePlace
 
 ACCOUNTS = 20
 ACCOUNT_START = 100

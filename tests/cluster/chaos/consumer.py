@@ -12,10 +12,10 @@ from itertools import cycle, zip_longest
 from typing import Any
 
 from deploy.server.monitoring.status import fetch_status
-from deploy.server.sandbox.local_cluster import NodePlace
 from journal.event import Event
 from tests.checker.history import Content, Key
 from tests.cluster.chaos.judgement import PREFIXES, Decoder
+from tests.local_cluster import NodePlace
 
 SILENT_SECONDS_MAX = 3.0
 CONNECTION_SECONDS_MAX = 4.0

@@ -11,9 +11,9 @@ from random import Random
 
 import psycopg
 
-from deploy.server.sandbox.local_cluster import NodePlace
 from tests.checker.allocations import Allocations
 from tests.cluster.chaos.sessions import AsyncpgSession, Gone, PsycopgSession, Refused, Session
+from tests.local_cluster import NodePlace
 
 BATCH_ROWS = 8000
 EXPLAINED = frozenset({"40001", "40003", "53100", "53400", "57P01", "57P03"})

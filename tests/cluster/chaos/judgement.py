@@ -10,7 +10,6 @@ import msgspec
 import psycopg
 
 from deploy.server.data.verify import verify_directory, verify_storage_node
-from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.errors import BorealError
 from journal.event import Event
 from journal.log.event_log import EventLog
@@ -33,6 +32,7 @@ from tests.checker.proof import prove
 from tests.checker.report import Report
 from tests.cluster.chaos import clients, tpcb
 from tests.cluster.chaos.recorder import Attempt, Recorder
+from tests.local_cluster import LocalCluster
 
 CONVERGE_SECONDS_MAX = 15.0
 PREFIXES = {"list": "l", "register": "r", "account": "a"}

@@ -16,9 +16,10 @@ from dataclasses import dataclass
 from random import Random
 
 from deploy.server.admin.api import ControlError, DrainOrder, send_admin_request
-from deploy.server.sandbox.local_cluster import ClusterError, LocalCluster
+from deploy.server.sandbox.faults import ClusterError
 from storage.ranges.replica_files import RANGES_NAME
 from tests.cluster.chaos.recorder import now_us
+from tests.local_cluster import LocalCluster
 
 INTERVAL_SECONDS = 5.0
 LASTS_SECONDS = (0.8, 3.0)

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Event
 from storage.ranges.range_map import RANGE_PREFIX, KeyRange
+from tests.local_cluster import LocalCluster
 
 SETTLE_SECONDS_MAX = 120.0
 

@@ -14,7 +14,7 @@ from random import Random
 
 import psycopg
 
-from deploy.server.sandbox.local_cluster import LocalCluster, NodePlace, parse_wan
+from deploy.server.sandbox.durations import parse_wan
 from tests.checker import allocations
 from tests.checker.history import Outcome
 from tests.checker.report import Report
@@ -24,6 +24,7 @@ from tests.cluster.chaos.nemesis import Nemesis, faults
 from tests.cluster.chaos.node import SHORTCUTS
 from tests.cluster.chaos.recorder import Recorder, now_us
 from tests.cluster.chaos.sessions import AsyncpgSession, PsycopgSession
+from tests.local_cluster import LocalCluster, NodePlace
 from tests.wan import make_regions
 
 KEYED_CLIENTS, BANK_CLIENTS, PULSE_CLIENTS = 5, 5, 2
@@ -41,7 +42,7 @@ class Plan:
 
     Attributes:
         seconds: How long the nemesis injects faults.
-        wan: Round-trip times, in the format of `boreal sandbox start --wan`.
+        wan: Round-trip times, in the format of `boreal serve --wan`.
         kinds: Names of the faults to inject. Empty means all.
         regions: Number of regions.
         witness: Whether one node is a witness.

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 import asyncpg
 import psycopg
 
-from deploy.server.sandbox.local_cluster import HOST, NodePlace
+from tests.local_cluster import HOST, NodePlace
 
 ANSWER_SECONDS_MAX = 3.0
 CONNECT_SECONDS_MAX = 2.0

@@ -12,7 +12,6 @@ from random import Random
 import msgspec
 import pytest
 
-from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Event, WriteKind
 from tests.checker.history import Append, Outcome, ReadList, Transaction
 from tests.cluster.chaos import gaps, judgement
@@ -21,6 +20,7 @@ from tests.cluster.chaos.consumer import Change, Consumer
 from tests.cluster.chaos.nemesis import Fault, Nemesis, Strike, faults
 from tests.cluster.chaos.recorder import Attempt, Recorder
 from tests.cluster.chaos.run import Plan, run
+from tests.local_cluster import LocalCluster
 
 
 def strike(name: str, victim: str, began_ms: int, healed_ms: int) -> Strike:

@@ -11,8 +11,8 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from deploy.server.sandbox.local_cluster import HOST, NodePlace
 from loadtest.postgresql import client
+from tests.local_cluster import HOST, NodePlace
 
 BRANCHES, TELLERS, ACCOUNTS = 10, 100, 1000
 CLIENTS = 2

@@ -8,7 +8,8 @@ import msgspec
 import pytest
 
 from deploy.control.service.settings import ServiceSettings
-from deploy.server.config import Config, ConfigError, load
+from deploy.server.config import FLEET_SETTINGS, Config, ConfigError, load
+from tests.member import load_member
 
 
 @pytest.fixture
@@ -57,13 +58,13 @@ def test_later_sources_win(file: Path) -> None:
 
 def test_environment_values_are_text() -> None:
     environment = {
-        "BOREAL_ROLES": "journal, storage,frontend",
+        "BOREAL_HTTP_ALLOWED_HOSTS": "a, b,c",
         "BOREAL_RETENTION_HOURS": "0.5",
         "BOREAL_CACHE_BYTES": "1048576",
         "BOREAL_PG_SOCKET_DIRECTORY": "/tmp",
     }
     config = load(None, environment, {})
-    assert config.node.roles == ("journal", "storage", "frontend")
+    assert config.ports.http_allowed_hosts == ("a", "b", "c")
     assert (config.retention.retention_hours, config.limits.cache_bytes, config.ports.pg_socket_directory) == (
         0.5,
         1 << 20,
@@ -239,7 +240,7 @@ MEMBER = {"BOREAL_MEMBERS": THREE, "BOREAL_NODE_NAME": "b", "BOREAL_NODE_ID": "2
 
 
 def test_a_member_of_three() -> None:
-    config = load(None, MEMBER, {})
+    config = load_member(None, MEMBER, {})
     assert [(each.name, each.host, each.port, each.witness) for each in config.node.members] == [
         ("a", "10.0.0.1", 7433, False),
         ("b", "10.0.0.2", 7433, False),
@@ -254,58 +255,28 @@ def test_a_member_of_three() -> None:
 def test_members_in_a_file(file: Path) -> None:
     member = '[[members]]\nname = "a"\nhost = "127.0.0.1"\nport = 7433\n'
     file.write_text(f'node_name = "a"\npeer_tls = "off"\npeer_host = "127.0.0.1"\npeer_port = 1\n{member}')
-    config = load(file, {}, {})
+    config = load_member(file, {}, {})
     assert config.node.peer_address == ("127.0.0.1", 1)
     file.write_text(f'node_name = "a"\n{member}witnes = true\n')
     with pytest.raises(ConfigError, match=r"boreal\.toml.*witnes"):
-        load(file, {}, {})
+        load_member(file, {}, {})
 
 
 def test_a_node_that_joins() -> None:
     joining = {**MEMBER, "BOREAL_NODE_NAME": "c", "BOREAL_NODE_ID": "4", "BOREAL_ROLES": "storage,frontend"}
-    with pytest.raises(ConfigError, match="peer_port"):
-        load(None, joining, {})
-    config = load(None, {**joining, "BOREAL_PEER_HOST": "10.0.0.4", "BOREAL_PEER_PORT": "7433"}, {})
+    config = load_member(None, {**joining, "BOREAL_PEER_HOST": "10.0.0.4", "BOREAL_PEER_PORT": "7433"}, {})
     assert config.node.joins
     assert config.node.peer_address == ("10.0.0.4", 7433)
     assert len(config.node.peers) == 3
 
 
-@pytest.mark.parametrize(
-    ("changes", "named"),
-    [
-        ({"BOREAL_MEMBERS": "a=1.1.1.1:1, a=1.1.1.2:1"}, "a is listed twice"),
-        ({"BOREAL_MEMBERS": "a=1.1.1.1:1, b=1.1.1.1:1"}, "1.1.1.1:1 is listed twice"),
-        ({"BOREAL_MEMBERS": "a=1.1.1.1:1/witness"}, "all members are witnesses"),
-        ({"BOREAL_MEMBERS": "a:1.1.1.1"}, "BOREAL_MEMBERS"),
-        ({"BOREAL_NODE_ID": "1"}, "node_id 1: b is number 2"),
-        ({"BOREAL_NODE_NAME": "c"}, "node_id 2"),
-        ({"BOREAL_ROLES": "journal,storage"}, "run one node for each role"),
-        ({"BOREAL_ROLES": "storage"}, "a storage node needs a port"),
-        ({"BOREAL_ROLES": "frontend"}, "a gateway is not a member"),
-        ({"BOREAL_WITHOUT_TABLES": "true"}, "b is a full node"),
-        ({"BOREAL_NODE_NAME": "w", "BOREAL_NODE_ID": "3"}, "w is a witness"),
-        ({"BOREAL_ROLES": "storage,frontend"}, "do not include journal"),
-        ({"BOREAL_PEER_KEY_FILE": ""}, "peer_key_file"),
-        ({"BOREAL_PEER_CA_FILE": ""}, "peer_ca_file"),
-        ({"BOREAL_PEER_TLS": "off"}, "10.0.0"),
-        ({"BOREAL_ELECTION_MS": "299"}, "election_ms 299"),
-        ({"BOREAL_ELECTION_MS": "300"}, "election_ms 300"),
-        ({"BOREAL_LEADER_PREFERRED": "c"}, "leader_preferred"),
-    ],
-)
-def test_inconsistent_member_settings_are_rejected(changes: dict[str, str], named: str) -> None:
-    with pytest.raises(ConfigError) as raised:
-        load(None, {**MEMBER, **changes}, {})
-    assert named in str(raised.value)
-
-
-@pytest.mark.parametrize("key", ["joining", "peer_host", "peer_port", "peer_ca_file", "peer_key_file"])
-def test_settings_of_members_without_members(key: str) -> None:
-    with pytest.raises(ConfigError, match=key):
-        load(None, {f"BOREAL_{key.upper()}": "1"}, {})
-    with pytest.raises(ConfigError, match="single node"):
-        load(None, {"BOREAL_ROLES": "journal"}, {})
+@pytest.mark.parametrize("key", sorted(FLEET_SETTINGS))
+def test_a_setting_of_clusters_is_refused_with_the_way_into_a_fleet(key: str, file: Path) -> None:
+    file.write_text(f"{key} = 1\n")
+    for sources in ((file, {}, {}), (None, {f"BOREAL_{key.upper()}": "1"}, {}), (None, {}, {key: 1})):
+        with pytest.raises(ConfigError, match=f"{key} is for clusters of several nodes") as raised:
+            load(*sources)
+        assert "install.md#moving-a-hand-made-cluster-into-a-fleet" in raised.value.next_step
 
 
 @pytest.mark.parametrize(

@@ -32,12 +32,12 @@ from psycopg import sql
 
 from deploy.server.config import Config
 from deploy.server.monitoring.metric_history import Point
-from deploy.server.sandbox.local_cluster import LocalCluster
 from deploy.tools.cli.demo import load_shop
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.sigv4 import create_token
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
 from tests.deploy.control.service.aws import Service
+from tests.local_cluster import LocalCluster
 from tests.server import Server
 
 if find_spec("playwright"):  # Only the extra `release` has it, but every tier collects this file.
@@ -541,7 +541,7 @@ def test_the_leader_is_killed(tmp_path: Path, open_console: Open) -> None:
         for name in names:
             cluster.start(name)
         cluster.wait_until_ready(names)
-        old = cluster.node_for_clients(None)
+        old = cluster.node_for_clients()
         new = cluster.node("n2" if old.name == "n1" else "n1")
         on_old, on_new = open_console(f"{old.url}/#cluster", "net::ERR_"), open_console(f"{new.url}/#cluster")
         expect(on_new.find("group", old.name)).to_contain_text("leader")

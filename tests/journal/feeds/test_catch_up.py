@@ -419,7 +419,7 @@ def test_voter_that_lost_its_disk_cannot_rejoin_directly() -> None:
         cluster.disks[number] = SimulatedDisk()
         again = await cluster.start(number, joining=True)
         error = await asyncio.wait_for(asyncio.shield(again.lifetime.failed), 10)
-        assert "Remove it from the cluster and add it again" in str(error)
+        assert "Its fleet replaces it" in str(error)
         # Following the advice in the error message works.
         del cluster.replicas[number]
         leader = await cluster.leader()

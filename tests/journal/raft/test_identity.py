@@ -39,7 +39,7 @@ def test_identities_are_remembered_until_they_are_forgotten() -> None:
     again = Identities(disk, "/j", 99)
     assert again.own == 10
     assert again.refusal("a", 1, FOUNDER) == ""
-    for word in ("another data directory", "boreal node member remove a", "joining = true"):
+    for word in ("another data directory", "a has", "fleet replaces it"):
         assert word in again.refusal("a", 3, FOUNDER)
     again.forget_others(but=["b"])
     disk.crash(Random(1), Loss.EVERYTHING)
@@ -287,7 +287,7 @@ def test_founder_with_an_empty_directory_is_rejected() -> None:
         empty = await cluster.start(number)
         error = await asyncio.wait_for(asyncio.shield(empty.lifetime.failed), 5)
         assert type(error) is DirectoryLost
-        assert f"boreal node member remove node-{number}" in str(error)
+        assert f"node-{number} has another data directory" in str(error)
         del cluster.replicas[number]
         leader = await cluster.leader()
         assert leader.consensus.matched_index(f"node-{number}") is not None

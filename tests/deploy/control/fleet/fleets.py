@@ -26,7 +26,7 @@ from deploy.control.fleet.state import Placement, State
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import ControlError, fetch_node_state
 from deploy.server.config import load_settings
-from deploy.server.sandbox.local_cluster import parse_wan
+from deploy.server.sandbox.durations import parse_wan
 from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.service.aws import Dsql, Service
 from tests.wan import SMALL_WAN

@@ -26,7 +26,6 @@ from random import Random
 import psycopg
 import pytest
 
-from deploy.server.sandbox.local_cluster import NodePlace
 from journal.log.event_log import EventLog
 from journal.runtime.host import real_environment
 from tests.checker.anomalies import check
@@ -37,6 +36,7 @@ from tests.cluster.chaos.judgement import Decoder, read_all
 from tests.cluster.chaos.recorder import Recorder, now_us
 from tests.cluster.chaos.sessions import Gone, PsycopgSession
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet
+from tests.local_cluster import NodePlace
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
 

@@ -5,19 +5,15 @@ Method: copy the directories of real hosts, commit more, and put the copies back
 
 from __future__ import annotations
 
-import json
-import re
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from frontend.wire.auth.access_keys import AccessKeys
-from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.fleet.fleets import EAST, Described, Fleet, boreal, until
-from tests.server import CHECKOUT
+from tests.server import Server
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
@@ -53,20 +49,10 @@ def set_aside(fleet: Fleet) -> list[Path]:
 
 
 def back_up(kept: Path, target: Path) -> None:
-    """Open a member's files with the guide's configuration, and back them up."""
-    name = json.loads((kept / "cluster.json").read_text())["membership"]["own"]["name"]
-    config = (CHECKOUT / "docs/guides/backups.md").read_text().split("# alone.toml, in the copy")[1].split("```")[0]
-    config = config.replace("node-1", name).replace("7501", str(free_ports(1)[0]))
-    (file := kept / "alone.toml").write_text(re.sub('= "(?=data|peer)', f'= "{kept}/', config))
-    boreal("member", "recover", "--yes", "--config", file)
-    command = [sys.executable, "-m", "deploy.cli", "start", "--config", str(file)]
-    with subprocess.Popen(command, env=foreign_environment(), stdout=subprocess.PIPE) as node:
-        try:
-            assert node.stdout is not None
-            assert node.stdout.readline()
-            boreal("backup", target, "--data", kept / "data")
-        finally:
-            node.terminate()
+    """Open a member's files as docs/guides/backups.md describes, and back them up."""
+    boreal("node", "recover", "--yes", "--data", kept / "data")
+    with Server(kept):
+        boreal("data", "backup", target, "--data", kept / "data")
 
 
 def test_the_image_of_a_new_fleet_starts_no_second_system_cluster(tmp_path: Path) -> None:

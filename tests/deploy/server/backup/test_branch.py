@@ -20,7 +20,6 @@ import pytest
 from click.testing import CliRunner
 
 from boreal.testing import Node, NodeError
-from deploy.server import config as configuration
 from deploy.server.admin.api import ControlError, ErasureOrder, await_commits, send_erasure_request
 from deploy.server.backup.branch import Branched, create_branch
 from deploy.server.backup.journal_reader import JournalReader
@@ -30,7 +29,6 @@ from deploy.server.data.space_recovery import CHECK_SECONDS
 from deploy.server.data_directory import UnfinishedDirectory, holder, refuse_unfinished
 from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.member import replica_settings
-from deploy.server.sandbox.local_cluster import LocalCluster
 from deploy.tools.cli.main import main
 from deploy.tools.cli.mcp import disposable_branch
 from journal.configuration import Peer
@@ -42,6 +40,8 @@ from loadtest.service import Service, wait_until
 from tests.deploy.server.keys.places import boreal, key_file, mounted_disk
 from tests.deploy.tools.mcp.test_server import failure, in_process
 from tests.frontend.http.webhook_receiver import Receiver
+from tests.local_cluster import LocalCluster
+from tests.member import load_member
 from tests.server import ScaleOut, Server
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -239,9 +239,9 @@ def test_a_branch_of_a_follower_founds_a_cluster(tmp_path: Path) -> None:
             branch(old.data(follower), tmp_path)
         old.kill(follower)
 
-        config = configuration.load(new.directory / "n1/boreal.toml", {}, {})
+        config = load_member(new.directory / "n1/boreal.toml", {}, {})
         settings = replica_settings(config, DiskSpace(new.data("n1"), None))
-        found_cluster(SystemDisk(), settings, Peer("n1", *config.node.peer_address, False))
+        found_cluster(SystemDisk(), settings, [Peer("n1", *config.node.peer_address, False)])
         first, second = JournalReader(new.data("n1")).timelines().branches
         assert first.end_lsn == second.end_lsn
         new.start("n1")

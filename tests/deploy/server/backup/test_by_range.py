@@ -43,6 +43,7 @@ from storage.ranges.range_map import END_KEY, FIRST_KEY, RangeMap
 from storage.ranges.transfer import RangeUnavailable
 from storage.view import StorageView
 from tests.deploy.server.backup.test_backup import opened, restored, silent
+from tests.member import load_member
 from tests.server import Server
 
 pytestmark = pytest.mark.xdist_group("by range")
@@ -277,7 +278,7 @@ def restore_node(backup: Path, path: Path, role: str, point: RestorePoint, names
     settings = {"members": MEMBERS, "peer_tls": "off", "roles": role, "node_name": path.name, "data_directory": path}
     settings |= {"peer_port": 2} if role == "storage" else {}
     environment = {f"BOREAL_{key.upper()}": str(value) for key, value in settings.items()}
-    loaded = config.load(None, environment, {})
+    loaded = load_member(None, environment, {})
     restore(opened(backup), loaded, point, is_recent=True, progress=silent, storage_nodes=names)
 
 

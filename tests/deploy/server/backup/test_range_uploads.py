@@ -24,7 +24,6 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from deploy.server import config
 from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_locations
 from deploy.server.backup import range_copies, range_uploads
 from deploy.server.backup.create import BackupWriter, decode_mark, read_through
@@ -55,6 +54,7 @@ from tests.deploy.server.backup.test_backup import opened, silent
 from tests.deploy.server.backup.test_by_range import Cluster, History, replay
 from tests.deploy.server.backup.test_by_range import history as history
 from tests.deploy.server.backup.test_ranges_end_to_end import boreal
+from tests.member import load_member
 from tests.server import ScaleOut, Server, free_port
 
 pytestmark = pytest.mark.xdist_group("range uploads")
@@ -468,7 +468,7 @@ def test_a_members_archive_is_uploaded_by_its_storage_nodes_and_restored(tmp_pat
     copy = ScaleOut(tmp_path / "copy", cluster="copy")
     for node in (*copy.members, *copy.storage_nodes):
         environment = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
-        loaded = config.load(None, environment | {"BOREAL_DATA_DIRECTORY": str(node.data)}, {})
+        loaded = load_member(None, environment | {"BOREAL_DATA_DIRECTORY": str(node.data)}, {})
         restore(target, loaded, RestorePoint(), is_recent=True, progress=silent, storage_nodes=("s1", "s2"))
     with copy:
         assert totals(copy.gateways[0]) == expected

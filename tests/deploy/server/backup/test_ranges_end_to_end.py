@@ -23,7 +23,6 @@ from typing import Any, NamedTuple
 import psycopg
 import pytest
 
-from deploy.server import config
 from deploy.server.admin.api import fetch_range_locations
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
@@ -36,13 +35,14 @@ from deploy.server.backup.target import DirectoryTarget
 from deploy.server.backup.verify_cluster import verify_cluster
 from deploy.server.data.verify import verify_directory, verify_storage_node
 from deploy.server.data.view_consumer import RolesRefused, ViewConsumer
-from deploy.server.sandbox.local_cluster import LocalCluster
 from loadtest.target import foreign_environment
 from storage.catalog.objects import Table
 from storage.comparison import contents
 from storage.encoding import keys
 from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.view import StorageView
+from tests.local_cluster import LocalCluster
+from tests.member import load_member
 from tests.server import Server
 from tests.wan import make_regions
 
@@ -164,7 +164,7 @@ def lost(tmp_path_factory: pytest.TempPathFactory) -> Lost:
 def restore_cluster(lost: Lost, cluster: LocalCluster, storage_nodes: tuple[str, ...] = ()) -> None:
     for node in cluster.nodes:
         if node.kind != "gateway":
-            settings = config.load(cluster.directory / node.name / "boreal.toml", {}, {})
+            settings = load_member(cluster.directory / node.name / "boreal.toml", {}, {})
             restore(
                 lost.target(),
                 settings,

@@ -29,6 +29,7 @@ from deploy.server.backup.restore import restore
 from deploy.server.backup.target import DirectoryTarget, OtherHistory
 from journal.log.timelines import Timelines, TooManyTimelines
 from tests.frontend.http.webhook_receiver import Receiver
+from tests.member import load_member
 from tests.server import Server
 from tests.wan import make_regions
 
@@ -230,7 +231,7 @@ def test_all_members_of_a_restored_cluster_have_the_same_lsns(
     names = [node.name for node in cluster.nodes]
     try:
         for name in names:
-            settings = config.load(cluster.directory / name / "boreal.toml", {}, {})
+            settings = load_member(cluster.directory / name / "boreal.toml", {}, {})
             restore(
                 original.target,
                 settings,

@@ -16,7 +16,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from deploy.server import config
 from deploy.server.data import retention
 from deploy.server.data.verify import verify_directory
 from deploy.server.data.view_consumer import RolesRefused, install_received_base, mark_damaged
@@ -30,6 +29,7 @@ from storage.ranges.placer import Placer
 from storage.ranges.range_map import DURABLE_KEY, END_KEY, FIRST_KEY, RANGE_PREFIX, KeyRange, RangeReplica
 from storage.view import StorageView
 from tests.deploy.server.data.damage import fingerprint, flip, largest
+from tests.member import load_member
 from tests.server import free_port
 
 FULL, WITHOUT_TABLES = "journal,storage,frontend", "journal"
@@ -68,7 +68,7 @@ class Member:
             "retention_hours": 1e-4,
             "journal_retention_hours": 1e-4,
         }
-        self.node = Node(config.load(None, {f"BOREAL_{key.upper()}": str(v) for key, v in settings.items()}, {}))
+        self.node = Node(load_member(None, {f"BOREAL_{key.upper()}": str(v) for key, v in settings.items()}, {}))
         await self.node.start()
         try:
             yield

@@ -1,4 +1,4 @@
-"""`boreal node member recover` keeps every transaction that had reached the survivor."""
+"""`boreal node recover` keeps every transaction that had reached the survivor."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from deploy.server.config import ConfigError, load
+from deploy.server.config import load
 from deploy.server.node.recovery import recover_member
 from journal.log.raft_log import RaftLog
+from storage.view import StorageView
 from tests.deploy.server.backup.test_branch import run
 from tests.deploy.server.keys.places import boreal
 from tests.server import Server, free_port
@@ -29,11 +30,9 @@ def test_a_survivor_keeps_what_only_its_raft_log_has(tmp_path: Path, monkeypatch
         node.kill()
     for name in ("journal/events", "view"):
         shutil.rmtree(node.data / name)
-    node.settings |= {"generation": "2", "members": f"{node.settings['members']},n2=127.0.0.1:1,n3=127.0.0.1:2"}
-    variables = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
-    config, said = load(None, variables, {"data_directory": str(node.data)}), list[str]()
-    with pytest.raises(ConfigError, match="never been used"):
-        recover_member(config.replace(generation=1), said.append)
+    StorageView(node.data / "view").close()  # without one, the member would be taken for a witness
+    node.settings.clear()
+    config, said = load(None, {}, {"data_directory": str(node.data)}), list[str]()
 
     def crash(log: RaftLog, index: int, term: int) -> None:
         begin_after(log, index, term)
@@ -44,7 +43,7 @@ def test_a_survivor_keeps_what_only_its_raft_log_has(tmp_path: Path, monkeypatch
         patch.setattr(RaftLog, "begin_after", crash)
         with pytest.raises(OSError):
             recover_member(config, said.append)
-    recover_member(config, said.append)
+    assert recover_member(config, said.append)
     assert [f"position {position}," in each for each in said] == [True, True]
     with node, node.connect() as connection:
         connection.execute("DELETE FROM t WHERE n = 2")
@@ -68,9 +67,7 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
         cluster.kill("n3")
     finally:
         cluster.stop()
-    file = cluster.directory / "n3/boreal.toml"
-    file.write_text(f"generation = 2\n{file.read_text()}")
-    assert "take a backup" in boreal("member", "recover", "--yes", "--config", file)
+    assert "take a backup" in boreal("node", "recover", "--yes", "--data", cluster.data("n3"))
     boreal("backup", tmp_path / "backup", "--data", cluster.data("n3"))
     boreal("restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
     with node:

@@ -20,7 +20,6 @@ import pytest
 from psycopg import errors
 
 from deploy.server.node.exit_status import EXIT_VIEW
-from deploy.server.sandbox.local_cluster import NodePlace
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from tests.checker.anomalies import check
 from tests.cluster.chaos.clients import SCHEMA, KeyedClient, Keys
@@ -29,6 +28,7 @@ from tests.cluster.chaos.recorder import Recorder
 from tests.cluster.chaos.sessions import PsycopgSession
 from tests.compat.test_interleavings import cases, transcript
 from tests.deploy.server.node.test_secondary_processes import eventually, sessions, value, workers_of
+from tests.local_cluster import NodePlace
 from tests.oracle import Oracle
 from tests.server import Server
 from tests.tiers import FUZZ

@@ -64,7 +64,7 @@ def test_the_printed_commands_work(tmp_path: Path) -> None:
         assert "UPDATE products" in paste(f"{boreal} sql --data {directory} 'TABLE pg_stat_statements'").stdout
         shown = paste(f"{boreal} history show --data {directory} --limit 1").stdout
         assert re.search(r'update .* products .* {"id": 1}\n\(1 row\)', shown), shown
-        for command in ("drain", "member lead", "verify", "backup saved"):  # they name the demo, but must not choose it
+        for command in ("drain", "data scrub", "verify", "backup saved"):  # they name the demo, but must not choose it
             done = paste(f"{boreal} {command}", directory=tmp_path)
             assert done.returncode == 1
             assert f"process ID {holder(Path(directory))}, use --data {directory}\n" in done.stderr

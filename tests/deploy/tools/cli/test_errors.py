@@ -23,14 +23,15 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from deploy.server.certificates import make_authority
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import lock
-from deploy.server.sandbox.local_cluster import LocalCluster
 from deploy.tools.cli import discovery
 from deploy.tools.cli.main import main
 from deploy.tools.cli.reference import all_commands
 from deploy.tools.cli.target import Target
 from tests.deploy.tools.cli.terminal import paste
+from tests.local_cluster import LocalCluster
 
 PYTHON_TEXT = re.compile(r"Traceback|Errno|urlopen|\w+Error|\$\.|`(int|str)`|_ssl\.c|codec|cryptography\.io|unexpected")
 REPLIES = {
@@ -56,12 +57,8 @@ sql -c x postgresql://127.0.0.1:{ssh} | did not complete a PostgreSQL login | Po
 sql -c x postgresql://mona:secret@host:port | invalid host or port | postgresql://ROLE@
 sql -c x postgresql://host?sslmode=maybe | sslmode maybe | verify-full
 sql -c x --data missing | no node is running in missing | `boreal demo`
-sql -c x --data cluster | is not running | `boreal sandbox start`
-sql -c x --data cluster --node n1 | n1 is not running | `boreal sandbox revive n1`
-sql -c x --data cluster --node n3 | n3 is a witness | n1, n2
-sql -c x --node n1 | no local cluster | `boreal sandbox start`
 sql -c x -h 127.0.0.1 -p {closed} | port {closed}: connection refused | `boreal start`
-sql -c x -p 1 --data cluster | in only one way | --host and --port
+sql -c x -p 1 --data junk | in only one way | --host and --port
 sql SELECT 1 | put the SQL in quotes | -c
 service list-clusters --data missing | no service is running in missing | `boreal serve`
 start --config missing | missing: no such file | Check the path
@@ -78,23 +75,15 @@ verify --data missing | holds no journal | --data
 cluster stop --data missing | no node is running | --data
 drain --data missing | no node is running | --data
 drain --data text | not a directory | Name a directory
-member lead --data missing | no node is running | `boreal start`
-member remove n1 --data junk | not in the expected format | `boreal status`
-backup target --data cluster | holds a local cluster | cluster/n1/data
-status --data cluster | is not running | `boreal sandbox start`
-storage drain s1 --data cluster | is not running | `boreal sandbox start`
-cluster start --data cluster --gateways 2 --set cache_bytes=5 | --gateways is 0, not 2; cache_bytes is | sandbox join
-cluster start --data text | already exists | another path
-cluster start --data new --set color=red | there is no setting color | Correct the setting
-cluster status --data junk | cluster.json is damaged | new directory
-cluster kill leader --data cluster | is not running | `boreal sandbox start`
-cluster kill n9 --data cluster | there is no node n9 | n1, n2, n3
-cluster join n4 --data cluster | is not running | `boreal sandbox start`
-cluster skew n1 --by soon --data cluster | not a valid duration | write 12ms
+data scrub --data missing | no node is running | `boreal start`
+data scrub --data junk | not in the expected format | `boreal status`
+node recover --data junk | holds no journal | data directory of a member
+sandbox kill east | no local fleet is running in boreal-service | `boreal serve --regions`
+sandbox skew east --by soon | not a valid duration | write 12ms
 cert ca --out new --days 99999999 | --days | 36500
 cert node n9 --host h --ca junk --out new | not in PEM format | `boreal auth cert ca
-cert node n9 --host hôte --ca cluster/certificates --out new | not a valid name | use ASCII
-cert client a/b --ca cluster/certificates --out new | cannot name a certificate | no slash
+cert node n9 --host hôte --ca authority --out new | not a valid name | use ASCII
+cert client a/b --ca authority --out new | cannot name a certificate | no slash
 token --role mona --key text | not in PEM format | `boreal auth cert token-key`
 backup list missing | holds no backup | `boreal data backup TARGET`
 backup list ftp://host | ftp://host | s3://bucket/folder
@@ -152,8 +141,8 @@ def failure(command: str) -> str:
 @pytest.mark.parametrize("case", CASES.strip().splitlines(), ids=lambda case: case.partition(" | ")[0])
 def test_an_error_says_what_is_wrong_and_what_to_do(case: str, ports: dict[str, int]) -> None:
     command, problem, next_step = case.format(**ports).split(" | ")
-    if " cluster" in command:
-        LocalCluster.make(Path("cluster"))
+    if " authority" in command:
+        make_authority(Path("authority"))
     output = failure(command)
     assert problem in output
     assert next_step in output
@@ -183,7 +172,7 @@ def test_a_demo_that_cannot_start_prints_an_error_and_a_hint(tmp_path: Path) -> 
 def test_a_failed_search_says_where_it_looked(ports: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(discovery, "local", lambda: Target(port=ports["closed"], is_guess=True))
     output = failure("sql -c x")
-    assert f"in ./boreal-data, in ./boreal-cluster or on port {ports['closed']}" in output
+    assert f"in ./boreal-data or on port {ports['closed']}" in output
     assert "change to the directory in which it was started" in output
 
 

@@ -23,6 +23,7 @@ from deploy.control.fleet.state_backup import read_saved_state
 from deploy.control.service.bills import KINDS
 from deploy.server.backup.encryption import make_key
 from deploy.server.backup.target import BackupError
+from deploy.server.sandbox.faults import read_faults
 from deploy.tools.cli.discovery import fleet_client
 from deploy.tools.cli.main import main
 from loadtest.service import wait_until
@@ -108,6 +109,13 @@ def test_a_local_fleet_is_restored_with_its_url_and_bill(tmp_path: Path) -> None
         assert replication_dpus() == billed > 0
 
 
+def seconds_to_commit(url: str) -> float:
+    with psycopg.connect(url, autocommit=True) as connection:
+        began = time.monotonic()
+        connection.execute("COMMENT ON TABLE t IS 'written'")
+        return time.monotonic() - began
+
+
 @pytest.mark.timeout(600)
 def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
     with running("serve --regions east,ohio,west --zones 1 --pg-port 0 --api-port 0"):
@@ -117,11 +125,14 @@ def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
         assert "--cluster NAME" in boreal("sql -c 'TABLE t'", 1)
         assert "shoq does not exist" in boreal("sql shoq -c 'TABLE t'", 1)
         assert "one of east, ohio, west" in boreal("sandbox kill ohio north", 1)
-        assert "does not apply to a fleet" in boreal("sandbox pause ohio", 1)
+        boreal("sandbox slow-disk ohio west --by 300ms")  # every majority has one of them
+        until(lambda: seconds_to_commit(url) >= 0.3)
+        boreal("sandbox heal")
+        assert not read_faults(Path("boreal-service/hosts/ohioa/faults.json")).disk_delay_ms
         for command, advice in {
             "kill east": "boreal sandbox kill",
             "sandbox revive": "boreal sandbox heal",
-            "sql shop --node ohio -c 'TABLE t'": "use --region",
+            "sql shop --port 1 -c 'TABLE t'": "use --region",
             "sql shop --cluster other -c 'TABLE t'": "another name",
             "sql shop --region west -c 'TABLE t'": "--region east or ohio",
             "sql --region east -c 'TABLE t'": "requires the name of a cluster",

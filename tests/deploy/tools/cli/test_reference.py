@@ -14,7 +14,7 @@ import sys
 
 import psycopg.errors
 
-from deploy.server.config import SECTIONS, Config
+from deploy.server.config import SECTIONS, SingleNodeConfig
 from deploy.server.monitoring.metrics import METRICS
 from deploy.server.node import exit_status
 from deploy.tools.cli import main, reference
@@ -41,8 +41,9 @@ def test_pages_are_current() -> None:
 def test_every_setting() -> None:
     page = committed("settings.md")
     assert all(set(reference.setting_meanings(each)) == set(each.__struct_fields__) for each in SECTIONS)
-    for name in (*Config().by_name(), *(each.name for each in (*EFFECTIVE, *HARMLESS))):
+    for name in (*SingleNodeConfig.__struct_fields__, *(each.name for each in (*EFFECTIVE, *HARMLESS))):
         assert f"| `{name}` |" in page
+    assert not [name for name in ("members", "roles", "peer_port", "election_ms") if f"| `{name}` |" in page]
     stable = re.findall(r"^\| `(\w+)`", page.partition("## Advanced")[0], re.MULTILINE)
     assert set(stable) == set(reference.STABLE_SETTINGS)
     assert all(each.effect for each in (*EFFECTIVE, *HARMLESS))

@@ -159,17 +159,17 @@ def test_the_search_order(server: Server, tmp_path: Path, monkeypatch: pytest.Mo
     assert discovery.local() == Target("127.0.0.1", 5433, is_guess=True)
     Path("boreal-data").symlink_to(server.data)
     assert discovery.local().port == server.port
-    Path("boreal-cluster").mkdir()
+    Path("boreal-service").mkdir()
     assert discovery.local().port == server.port
-    with lock(Path("boreal-cluster")), pytest.raises(CommandError, match="both"):
-        discovery.local()
+    with lock(Path("boreal-service")), pytest.raises(CommandError, match="both"):
+        discovery.running_directory()
     Path("run").mkdir()
     Path("run/.s.PGSQL.7").touch()
     assert discovery.local().port == server.port
     Path("boreal-data").unlink()
-    with pytest.raises(CommandError, match="nothing is running in boreal-cluster"):
+    with pytest.raises(CommandError, match="nothing is running in boreal-service"):
         discovery.local()
-    Path("boreal-cluster").rename("elsewhere")
+    Path("boreal-service").rename("elsewhere")
     assert discovery.local().port == 7
 
 

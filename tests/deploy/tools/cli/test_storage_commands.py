@@ -15,7 +15,6 @@ from deploy.server.backup.target import BackupError
 from deploy.server.data_directory import SCRATCH_PREFIX, remove_abandoned_scratch
 from deploy.server.monitoring.status import _storage_tables
 from deploy.tools.cli.errors import exit_on_sigterm, explain
-from deploy.tools.cli.node import drain_warning
 from journal.errors import NodeFatal
 from storage.ranges.reports import NodeOverview, Overview, RangeOverview
 
@@ -26,14 +25,6 @@ def node(name: str, region: str, *, is_reachable: bool = True) -> NodeOverview:
         name=name, region=region, address="", is_reachable=is_reachable, is_draining=False, replicas=1,
         size_bytes=size_bytes, disk_free_bytes=size_bytes, disk_total_bytes=size_bytes,
     )  # fmt: skip
-
-
-def test_drain_warns_if_a_region_keeps_too_few_nodes() -> None:
-    nodes = [node("s1", "a"), node("s2", "b"), node("s3", "b"), node("s4", "b", is_reachable=False)]
-    overview = Overview([], nodes, range_replicas=2)
-    assert "only usable storage node in region a" in drain_warning(overview, "s1")
-    assert "only 1 of 2 replicas in region b" in drain_warning(overview, "s2")
-    assert not drain_warning(overview, "s4")
 
 
 def test_status_explains_what_it_does_not_know() -> None:

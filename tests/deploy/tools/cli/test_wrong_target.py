@@ -45,7 +45,7 @@ def test_an_unset_shell_variable_is_no_target(command: str) -> None:
     assert "not a postgresql:// URL" in output or "name is empty" in output
 
 
-@pytest.mark.parametrize("stopped", ["boreal-data", "boreal-cluster", "boreal-service"])
+@pytest.mark.parametrize("stopped", ["boreal-data", "boreal-service"])
 @pytest.mark.parametrize("command", [*CLIENTS, "status"])
 def test_a_stopped_database_here_ends_the_search(
     node: Server, monkeypatch: pytest.MonkeyPatch, command: str, stopped: str

@@ -37,7 +37,7 @@ def processes_using(directory: Path) -> list[int]:
 def test_databases_are_isolated_and_dropped_while_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BOREAL_NO_SUCH_SETTING", "1")
     monkeypatch.setenv("BOREAL_AUTHENTICATION", "scram")
-    with Node(connections_max=17, audit_log=True, roles=["journal", "storage", "frontend"]) as node:
+    with Node(connections_max=17, audit_log=True, http_allowed_hosts=["a", "b"]) as node:
         with node.database() as first, node.database() as second:
             assert first.dsn == f"postgresql://postgres@127.0.0.1:{first.port}/{first.name}"
             left_open = psycopg.connect(first.dsn)

@@ -1,10 +1,10 @@
-"""A local cluster of real processes on the loopback interface, for trying out Boreal and injecting faults.
+"""A cluster of real processes on the loopback interface, without a fleet, for tests that control each node.
 
     DIR/cluster.json        the nodes and their ports
     DIR/certificates/       a CA and a certificate for each node
-    DIR/n1/boreal.toml      the node's configuration, as it would be written for separate hosts
+    DIR/n1/boreal.toml      the node's settings, including those that only a fleet sets (`tests.member`)
     DIR/n1/data, DIR/n1/log
-    DIR/n1/faults.json      the node's active delays, partitions, clock skew and disk faults (`faults.py`)
+    DIR/n1/faults.json      the node's active delays, partitions, clock skew and disk faults
 
 Every operation works from any process that knows the directory. A node's process is found through the lock on its data
 directory, which the kernel releases when the process exits, so a reused process ID is never signaled.
@@ -16,14 +16,9 @@ on a lossy link, and client connections are not delayed.
 
 from __future__ import annotations
 
-import contextlib
-import itertools
 import json
 import os
-import random
-import re
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -36,10 +31,11 @@ import msgspec
 
 from deploy.server.admin.api import ControlError, LeaderOrder, MemberOrder, send_admin_request
 from deploy.server.certificates import CA_CERTIFICATE, make_authority, make_node
-from deploy.server.config import KINDS, ConfigError, load
+from deploy.server.config import KINDS, ConfigError
 from deploy.server.data_directory import holder, wait_until_free
 from deploy.server.monitoring.status import NodeStatus, fetch_status
 from deploy.server.sandbox.faults import (
+    ClusterError,
     Delay,
     FaultSettings,
     Wan,
@@ -48,7 +44,10 @@ from deploy.server.sandbox.faults import (
     read_faults,
     write_delays,
 )
-from journal.errors import BorealError
+from loadtest.target import free_ports
+from tests.fork_server import ForkedProcess
+from tests.member import MEMBER, load_member
+from tests.tiers import FUZZ
 
 HOST = "127.0.0.1"
 READY_SECONDS_MAX = 60.0
@@ -56,28 +55,17 @@ STOP_SECONDS_MAX = 20.0
 ELECTION_SECONDS_MAX = 15.0
 LEADER = "leader"
 """Stands for the current leader in a list of node names."""
-_ROOT = Path(__file__).resolve().parents[3]
+_ROOT = Path(__file__).resolve().parents[1]
 _STATE = "cluster.json"
 _FULL_ROLES = ("journal", "storage", "frontend")
 _FOLLOWER_ROLES = ("storage", "frontend")
 _NODES_MAX = 99
 """With more nodes, the three series of ports would overlap."""
-_NO_LEADER = (
-    "the cluster currently has no leader, which needs a majority of the nodes; check `boreal status`, then run "
-    "`boreal sandbox revive`, `resume` or `heal`"
-)
-_DURATION = re.compile(r"([+-]?\d+(?:\.\d+)?)(us|ms|s)?")
-_UNIT_US = {"us": 1, "ms": 1000, "s": 1_000_000, None: 1000}
-
-
-class ClusterError(BorealError):
-    """An operation on a local cluster failed. The message gives the reason."""
-
-    sqlstate = "F0000"
+_NO_LEADER = "the cluster currently has no leader, which needs a majority of the nodes"
 
 
 def _not_running(name: str) -> ClusterError:
-    return ClusterError(f"{name} is not running; `boreal sandbox revive {name}` starts it")
+    return ClusterError(f"{name} is not running")
 
 
 class NodePlace(msgspec.Struct, frozen=True):
@@ -128,43 +116,12 @@ class ClusterState(msgspec.Struct, frozen=True):
     settings: dict[str, str] = {}
 
 
-def parse_duration_us(text: str) -> int:
-    """Parse a duration such as `12ms`, `250us` or `-1.5s` into microseconds.
-
-    A number without a unit means milliseconds. Raise ClusterError for invalid input.
-    """
-    found = _DURATION.fullmatch(text.strip())
-    if found is None:
-        raise ClusterError(f"{text!r} is not a valid duration; write 12ms, 250us or 1.5s")
-    return round(float(found[1]) * _UNIT_US[found[2]])
-
-
-def parse_wan(text: str, count: int) -> dict[tuple[int, int], Delay]:
-    """Parse `--wan` into delays, keyed by pairs of zero-based indexes of `count` regions.
-
-    The text lists the links in the order 1-2, 1-3, …, 2-3, …. Each is a round-trip time (`80ms`) or its two directions
-    (`30ms+50ms`), optionally with jitter (`80ms~2ms`). Raise ClusterError for invalid input.
-    """
-    pairs = list(itertools.combinations(range(count), 2))
-    delays = [_parse_delay(part) for part in text.split(",")]
-    if min(map(min, delays)) < 0:
-        raise ClusterError(f"--wan {text}: a delay cannot be negative")
-    if len(delays) != len(pairs):
-        shown = ", ".join(f"{first + 1}-{second + 1}" for first, second in pairs)
-        raise ClusterError(f"--wan {text}: {len(pairs)} round-trip times are needed, for the pairs {shown}")
-    return dict(zip(pairs, delays, strict=True))
-
-
-def _parse_delay(text: str) -> Delay:
-    times, has_jitter, jitter = text.partition("~")
-    out, has_directions, back = times.partition("+")
-    out_us, jitter_us = parse_duration_us(out), parse_duration_us(jitter) if has_jitter else 0
-    if has_directions:
-        return Delay(out_us, parse_duration_us(back), jitter_us)
-    return Delay(out_us / 2, out_us / 2, jitter_us)
-
-
-def _spawn(arguments: list[str], environment: dict[str, str], log: IO[bytes]) -> subprocess.Popen[bytes]:
+def _spawn(
+    arguments: list[str], environment: dict[str, str], log: IO[bytes]
+) -> subprocess.Popen[bytes] | ForkedProcess:
+    """Fork a node like that of a `Server`. `make fuzz` starts it normally."""
+    if not FUZZ:
+        return ForkedProcess(arguments, environment, log, has_sql=True, is_piped=False)
     # Without -P, a `deploy` or `storage` package in the working directory would be imported. Without a new session,
     # Ctrl-C in the terminal would reach the nodes too.
     command = [sys.executable, "-P", "-m", *arguments]
@@ -188,7 +145,7 @@ class LocalCluster:
         self.directory = directory.resolve()
         self.nodes = state.nodes
         self.settings = state.settings
-        self._children: dict[str, subprocess.Popen[bytes]] = {}
+        self._children: dict[str, subprocess.Popen[bytes] | ForkedProcess] = {}
 
     @classmethod
     def open(cls, directory: Path) -> LocalCluster:
@@ -196,13 +153,7 @@ class LocalCluster:
         try:
             state = msgspec.json.decode((directory / _STATE).read_bytes(), type=ClusterState)
         except (FileNotFoundError, NotADirectoryError):
-            raise ClusterError(
-                f"there is no local cluster in {directory}; run `boreal sandbox start`, or give its path with --data"
-            ) from None
-        except msgspec.MsgspecError:
-            raise ClusterError(
-                f"{directory / _STATE} is damaged; run `boreal sandbox start --data DIR` with a new directory"
-            ) from None
+            raise ClusterError(f"there is no local cluster in {directory}") from None
         return cls(directory, state)
 
     @classmethod
@@ -279,7 +230,7 @@ class LocalCluster:
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(self._configuration(number, node), "utf-8")
             try:
-                load(file, {}, {})
+                load_member(file, {}, {})
             except ConfigError:
                 file.unlink()  # otherwise the next attempt would reuse the invalid file
                 raise
@@ -331,39 +282,16 @@ class LocalCluster:
         """Return the names with `leader` replaced by the leader's name, unless a node is itself named so."""
         return tuple(self._elected() if name == LEADER and name not in self._names else name for name in names)
 
-    def node_for_clients(self, name: str | None) -> NodePlace:
-        """Return the named node or, without a name, the leader or a gateway near it. Wait for an election to end.
-
-        Raises:
-            ClusterError: The node runs no SQL or is not running, or there is no leader.
-        """
-        node = self.node(self._elected() if name is None else self.resolve([name])[0])
+    def node_for_clients(self) -> NodePlace:
+        """Return the leader or, if it runs no SQL, a running gateway near it. Wait for an election to end."""
+        leader = self.node(self._elected())
         serving = [each for each in self.nodes if each.runs_sql]
-        if name is None and not node.runs_sql and serving:
-            region = node.region
-            node = min(serving, key=lambda each: (self.process(each.name) is None, each.region != region))
-        if not node.runs_sql:
-            lack = "has no tables" if node.witness else "runs no SQL"
-            names = ", ".join(each.name for each in serving)
-            raise ClusterError(f"{node.name} is a {node.kind} and {lack}; use `boreal sql --node` with one of {names}")
-        if self.process(node.name) is None:
-            raise _not_running(node.name)
-        return node
-
-    def member_for_admin(self) -> str:
-        """Return a running member other than a witness, if possible the leader. Raise ClusterError if there is none."""
-        running = [each.name for each in self.nodes if each.is_member and not each.witness and self.process(each.name)]
-        if not running:
-            raise ClusterError(
-                f"the cluster in {self.directory} is not running; run `boreal sandbox start` or `boreal sandbox revive`"
-            )
-        leader = self.leader()
-        return leader if leader in running else running[0]
+        return min(serving, key=lambda it: (it != leader, self.process(it.name) is None, it.region != leader.region))
 
     def _elected(self) -> str:
         """Wait until a node other than a witness is the leader and return its name. Raise ClusterError on timeout."""
         if len(self.stopped()) == len(self.nodes):
-            raise ClusterError(f"the cluster in {self.directory} is not running; run `boreal sandbox start`")
+            raise ClusterError(f"the cluster in {self.directory} is not running")
         deadline = time.monotonic() + ELECTION_SECONDS_MAX
         while (leader := self.leader()) is None or self.node(leader).witness:
             if time.monotonic() > deadline:
@@ -393,12 +321,12 @@ class LocalCluster:
         """Start a node in a process that outlives the caller. Raise ClusterError if it is already running."""
         place = self.node(name)
         if self.process(name) is not None:
-            raise ClusterError(f"{name} is already running; `boreal status` shows which nodes are down")
+            raise ClusterError(f"{name} is already running")
         environment = {key: value for key, value in os.environ.items() if not key.startswith("BOREAL_")}
         path = environment.get("PYTHONPATH")
         environment["PYTHONPATH"] = os.pathsep.join([str(_ROOT), *([path] if path else [])])
         with self.log(name).open("ab") as log:
-            arguments = [self.module, "start", "--config", str(self.directory / place.name / "boreal.toml")]
+            arguments = [MEMBER, self.module, "start", "--config", str(self.directory / place.name / "boreal.toml")]
             self._children[name] = _spawn(arguments, environment, log)
 
     def ended(self) -> dict[str, int]:
@@ -424,31 +352,6 @@ class LocalCluster:
                 if time.monotonic() > deadline or (ended is not None and ended.poll() is not None):
                     raise ClusterError(f"{name} is not ready; {self.log_tail(name)}")
                 time.sleep(0.05)
-
-    def wait_for_remaining_nodes(self) -> dict[str, str]:
-        """Wait until every node is ready, has exited, or has been removed from the cluster.
-
-        Removed nodes that are still running are killed.
-
-        Returns:
-            For each node that is not running, the reason, keyed by node name.
-
-        Raises:
-            ClusterError: All nodes have exited, or a node is not ready in time.
-        """
-        deadline = time.monotonic() + READY_SECONDS_MAX
-        missing: dict[str, str] = {}
-        while waiting := [name for name in self._names if name not in missing and not self._is_ready(name)]:
-            for name in self._removed():
-                if self.process(name) is not None:
-                    self.kill(name)
-                missing[name] = "was removed"
-            for name, status in self.ended().items():
-                missing[name] = f"exited with status {status}; {self.log_tail(name)}"
-            if len(missing) == len(self.nodes) or time.monotonic() > deadline:
-                self.wait_until_ready(waiting, 0)
-            time.sleep(0.05)
-        return missing
 
     def log_tail(self, name: str) -> str:
         """Return the last five lines of a node's log, with a heading."""
@@ -702,25 +605,12 @@ class LocalCluster:
         return None
 
 
-FREE_PORTS = (27_000, 32_000)
-"""A range below the kernel's ephemeral ports, so that no client takes a port before the node binds it."""
-
-
 def _ports(count: int, base_port: int) -> list[tuple[int, int, int]]:
     if base_port:
         return [(base_port + i, base_port + 100 + i, base_port + 200 + i) for i in range(1, count + 1)]
-    free = _free_ports(3 * count)
+    # The ports are reserved, because a cluster of another test could take one while its node is not running.
+    free = free_ports(3 * count)
     return [(free[3 * i], free[3 * i + 1], free[3 * i + 2]) for i in range(count)]
-
-
-def _free_ports(count: int) -> list[int]:
-    free: list[int] = []
-    while len(free) < count:
-        port = random.randrange(*FREE_PORTS)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind((HOST, port))
-            free += [port] if port not in free else []
-    return free
 
 
 def _quoted(value: object) -> str:
