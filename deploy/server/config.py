@@ -597,15 +597,6 @@ SingleNodeConfig = msgspec.defstruct(
 )
 """The settings that a user can give a node."""
 MOVE_GUIDE = "docs/guides/install.md#moving-a-hand-made-cluster-into-a-fleet"
-ALIASES = {"workers": "processes", "copies_max": "forked_workers_max", "copy_bytes_max": "forked_worker_bytes_max"}
-"""Undocumented names of node settings, which existing configuration files have."""
-OBSOLETE = ("fast_commit", "commit_lead_ms", "read_path", "clock_error_us", "closed_ms")
-"""Settings that existing configuration files may have. They only tuned latency between regions, and are skipped."""
-
-
-def resolve_aliases(values: Mapping[str, Any], aliases: Mapping[str, str] = ALIASES) -> dict[str, Any]:
-    """Return settings under their documented names. If both names are given, the documented one takes precedence."""
-    return {aliases.get(key, key): value for key, value in values.items() if aliases.get(key) not in values}
 
 
 def load(
@@ -642,19 +633,17 @@ def load_settings(
 ) -> Settings:
     """Merge the three sources, as `load` does, into an instance of `model`. Raise ConfigError for an invalid one."""
     values: dict[str, Any] = {}
-    aliases = ALIASES if model in (FlatConfig, SingleNodeConfig) else {}
     if file is not None:
         try:
-            values.update(resolve_aliases(tomllib.loads(file.read_text("utf-8")), aliases))
-            values = {key: value for key, value in values.items() if key not in OBSOLETE}
+            values.update(tomllib.loads(file.read_text("utf-8")))
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
         _check(model, values, f"configuration file {file}")
     variables = {name.removeprefix("BOREAL_").lower(): name for name in environment if name.startswith("BOREAL_")}
-    for key, name in resolve_aliases(variables, aliases).items():
+    for key, name in variables.items():
         source = f"environment variable {name}"
         values[key] = _check(model, {key: _from_text(key, environment[name])}, source, strict=False)[key]
-    values.update(resolve_aliases({key: value for key, value in flags.items() if value is not None}, aliases))
+    values.update({key: value for key, value in flags.items() if value is not None})
     return msgspec.convert(_check(model, values, flags_source), model)
 
 
@@ -662,10 +651,6 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
     """Validate some of the settings and return their converted values. Errors name `source`."""
     for key in values:
         if key not in model.__struct_fields__:
-            if key in ("idle_exit_seconds", "fork_gateways", "gateways_max", "monitor_port"):
-                raise ConfigError(f"{source}: remove {key}: only a fleet starts gateways on demand now")
-            if key in OBSOLETE:
-                raise ConfigError(f"{source}: remove {key}: all regions have local reads and fast commit by default")
             if key in FLEET_SETTINGS and model is SingleNodeConfig:
                 refusal = ConfigError(f"{source}: {key} is for clusters of several nodes, which only a fleet runs")
                 refusal.next_step = f"Remove it for a single node. To move a cluster into a fleet, see {MOVE_GUIDE}."

@@ -104,7 +104,7 @@ def test_pytest_fixture(monkeypatch: pytest.MonkeyPatch) -> None:
     subprocess.run([sys.executable, "-m", "pytest", "-p", "boreal.pytest_plugin"], check=True)
 
 
-@pytest.mark.parametrize("command", ["serve", "hosts status", "start --kms-key file:///k"])
+@pytest.mark.parametrize("command", ["serve", "fleet package new", "start --kms-key file:///k"])
 def test_linux_only_commands_say_so(command: str) -> None:
     done = subprocess.run([*BOREAL, *command.split()], capture_output=True, text=True, check=False)
     assert done.returncode == 1

@@ -193,7 +193,7 @@ ROWS = {
         Panel(
             "Free disk space",
             "percentunit",
-            "The free share of each storage node's disk. Add a storage node before it runs out.",
+            "The free share of each storage node's disk. Add a host before it runs out.",
             {"{{node}}": f"min by (node) ({_now('boreal_storage_node_disk_free_ratio')})"},
         ),
     ],

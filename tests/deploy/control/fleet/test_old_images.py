@@ -122,7 +122,7 @@ def test_the_only_copy_of_lost_commits_is_reported_and_kept(tmp_path: Path, is_c
         take_image(fleet, B)
         fleet.start(B)
         fill(fleet, cluster)
-        boreal("access-key", "revoke", key.id, "--data", fleet.data(A))
+        boreal("auth", "access-key", "revoke", key.id, "--data", fleet.data(A))
         fleet.client().tag_resource(resourceArn=cluster["arn"], tags={"first": ""})
         fleet.sleep()
         fleet.stop(A)

@@ -60,7 +60,7 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
             cluster.start(name)
         cluster.wait_until_ready(names, 240)
         run(cluster.node("n1").dsn, "CREATE TABLE t AS SELECT 1")
-        boreal("backup", tmp_path / "backup", "--data", cluster.data("n3"))
+        boreal("data", "backup", tmp_path / "backup", "--data", cluster.data("n3"))
         cluster.kill("n2")
         cluster.wait_until_ready(["n1"], 240)
         run(cluster.node("n1").dsn, "INSERT INTO t VALUES (2)")
@@ -68,7 +68,7 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
     finally:
         cluster.stop()
     assert "take a backup" in boreal("node", "recover", "--yes", "--data", cluster.data("n3"))
-    boreal("backup", tmp_path / "backup", "--data", cluster.data("n3"))
-    boreal("restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
+    boreal("data", "backup", tmp_path / "backup", "--data", cluster.data("n3"))
+    boreal("data", "restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
     with node:
         assert run(node.dsn, "SELECT count(*) FROM t") == [(2,)]

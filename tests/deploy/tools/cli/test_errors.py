@@ -67,33 +67,33 @@ start --config text | line 1 | must be TOML
 start --config junk | is a directory | Name a file
 start --config wrong.toml | pg_port: must be an integer, not a string | Correct the setting
 demo --pg-port 99999 | pg_port: must be an integer <= 65535 | Correct the setting
-history show db:5433 | not a postgresql:// URL | ROLE@HOST
+data history show db:5433 | not a postgresql:// URL | ROLE@HOST
 data history --cluster shop | no service is running in boreal-service | `boreal serve`
 sql --cluster shop -p 1 | cluster shop excludes | --port
+backup list target | No such command | `boreal data backup`
 status shop --url http://host | in only one way | CLUSTER
-verify --data missing | holds no journal | --data
-cluster stop --data missing | no node is running | --data
-drain --data missing | no node is running | --data
-drain --data text | not a directory | Name a directory
+data verify --data missing | holds no journal | --data
+stop --data missing | no node is running | --data
+stop --data text | not a directory | Name a directory
 data scrub --data missing | no node is running | `boreal start`
 data scrub --data junk | not in the expected format | `boreal status`
 node recover --data junk | holds no journal | data directory of a member
 sandbox kill east | no local fleet is running in boreal-service | `boreal serve --regions`
 sandbox skew east --by soon | not a valid duration | write 12ms
-cert ca --out new --days 99999999 | --days | 36500
-cert node n9 --host h --ca junk --out new | not in PEM format | `boreal auth cert ca
-cert node n9 --host hôte --ca authority --out new | not a valid name | use ASCII
-cert client a/b --ca authority --out new | cannot name a certificate | no slash
-token --role mona --key text | not in PEM format | `boreal auth cert token-key`
-backup list missing | holds no backup | `boreal data backup TARGET`
-backup list ftp://host | ftp://host | s3://bucket/folder
-backup verify junk --key text | does not contain | `boreal data backup key`
-backup expire junk --keep nan | nan is not a number | --help
-backup key text | already exists | another path
-restore junk --data new | is damaged | another copy
-restore junk --at soon | neither a position nor a time | `boreal restore --help`
-hosts status wrong.toml | there is no setting pg_port | Correct the setting
-hosts check binary | not valid UTF-8 | convert it
+auth cert ca --out new --days 99999999 | --days | 36500
+auth cert node n9 --host h --ca junk --out new | not in PEM format | `boreal auth cert ca
+auth cert node n9 --host hôte --ca authority --out new | not a valid name | use ASCII
+auth cert client a/b --ca authority --out new | cannot name a certificate | no slash
+auth token --role mona --key text | not in PEM format | `boreal auth cert token-key`
+data backup list missing | holds no backup | `boreal data backup TARGET`
+data backup list ftp://host | ftp://host | s3://bucket/folder
+data backup verify junk --key text | does not contain | `boreal data backup key`
+data backup expire junk --keep nan | nan is not a number | --help
+data backup key text | already exists | another path
+data restore junk --data new | is damaged | another copy
+data restore junk --at soon | neither a position nor a time | `boreal data restore --help`
+status --inventory wrong.toml | there is no setting pg_port | Correct the setting
+fleet check binary | not valid UTF-8 | convert it
 """
 
 
@@ -197,18 +197,18 @@ def test_errors_that_a_test_cannot_cause(error: BaseException, expected: str, mo
         raise error
 
     monkeypatch.setattr("deploy.server.certificates.make_authority", fail)
-    assert expected in failure("cert ca --out ca")
+    assert expected in failure("auth cert ca --out ca")
 
 
 def test_a_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    assert "pip install pyrage" in failure("backup key new")
+    assert "pip install pyrage" in failure("data backup key new")
 
 
 def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setattr("deploy.server.certificates.make_authority", lambda *_, **__: {}["absent"])
-    output = failure("cert ca --out ca")
+    output = failure("auth cert ca --out ca")
     (saved,) = tmp_path.glob("boreal-error-*")
     assert str(saved) in output
     assert "report it" in output
@@ -218,11 +218,9 @@ def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: py
 
 def test_the_help_lists_every_command_once_with_its_whole_summary() -> None:
     sections = CliRunner().invoke(main, ["--help"], terminal_width=60).output.partition("Run a node or a fleet:")[2]
-    assert sorted(re.findall(r"^  (\S+)", sections, re.MULTILINE)) == sorted(
-        name for name, each in main.commands.items() if not each.hidden
-    )
+    assert sorted(re.findall(r"^  (\S+)", sections, re.MULTILINE)) == sorted(main.commands)
     assert "..." not in sections
-    assert sum(not each.hidden for each in main.commands.values()) <= 16
+    assert len(main.commands) <= 16
 
 
 def test_every_command_reports_its_errors() -> None:
