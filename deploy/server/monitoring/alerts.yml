@@ -85,7 +85,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $value }} key ranges have no serving replica, so reading them fails. Start their storage nodes."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $value }} key ranges have no serving replica, so reading them fails. Start their hosts."
       - alert: BorealStorageNodeUnreachable
         expr: "boreal_storage_node_reachable == 0"
         for: 1m
@@ -99,7 +99,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The disk of storage node {{ $labels.node }} is almost full. Add a storage node."
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}The disk of storage node {{ $labels.node }} is almost full. Add a host."
       - alert: BorealClockWrong
         expr: "boreal_clock_distrusted == 1"
         for: 1m
