@@ -332,7 +332,7 @@ def test_a_whole_base_snapshot_is_not_restored_into_storage_nodes(history: Histo
     whole = BackupWriter(target, history.data).put_base(tmp_path / "whole")
     assert [base.folder for base in expire(target, whole.commit_ts)[0]] == [history.base.folder]
     assert not target.items(RANGES)
-    with pytest.raises(BackupError, match="restore it into members that have all roles"):
+    with pytest.raises(BackupError, match="one host must restore them all"):
         restore_node(tmp_path / "backup", tmp_path / "n1", "journal", RestorePoint(), ("s1",))
 
 
