@@ -51,7 +51,7 @@ class ClusterActivity:
 
     def __init__(self, settings: ServiceSettings) -> None:
         self._region = settings.region
-        self._audit = AuditLog(settings.directory, settings.audit_bytes_max, LOGINS_FILE_NAME)
+        self._audit = AuditLog(settings.directory, settings.audit_bytes_max, name=LOGINS_FILE_NAME)
         self._counters: defaultdict[str, dict[Series, float]] = defaultdict(dict)
         self.totals: defaultdict[Series, float] = defaultdict(float)
         self._gauges: dict[str, dict[Series, float]] = {}

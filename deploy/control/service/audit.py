@@ -134,7 +134,7 @@ class AuditLog:
     """Appends entries to the audit log in a directory."""
 
     def __init__(
-        self, directory: Path, bytes_max: int, name: str = FILE_NAME, replication: Replication | None = None
+        self, directory: Path, bytes_max: int, replication: Replication | None = None, name: str = FILE_NAME
     ) -> None:
         self.store = AuditStore(directory, bytes_max)
         self.replication = replication

@@ -228,7 +228,7 @@ async def _serve(
         command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
         closing.callback((await asyncio.start_unix_server(command, path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
-        audit = AuditLog(settings.directory, settings.audit_bytes_max, replication=fleet and fleet.audit_replication)
+        audit = AuditLog(settings.directory, settings.audit_bytes_max, fleet.audit_replication if fleet else None)
         stacks = Runner(settings, calls, fleet.records if fleet else store, tables, audit)
         metrics = ServiceMetrics(
             settings, store, supervisor, monitor, metering, lambda: router.certificates.expiry_times
