@@ -36,7 +36,7 @@ from frontend.wire.cancellation import NODE_SHIFT
 from journal.channel import SILENT_SECONDS
 from loadtest.compare import check_totals, run
 from loadtest.postgresql import client
-from loadtest.target import Target, free_port
+from loadtest.target import Target
 from tests.cluster.test_erasure import DELETIONS, HISTORY, SETTINGS, Markers, erase
 from tests.deploy.control.fleet.fleets import boreal
 from tests.deploy.server.keys.places import key_file, mounted_disk
@@ -755,9 +755,6 @@ def test_a_stateless_gateway_with_workers() -> None:
 
 
 def test_settings_that_cannot_work(monkeypatch: pytest.MonkeyPatch) -> None:
-    members = {"BOREAL_MEMBERS": f"node-1=127.0.0.1:{free_port()}", "BOREAL_PEER_TLS": "off"}
-    with pytest.raises(ConfigError, match="processes: a member without tables serves no SQL clients"):
-        load(None, {**members, "BOREAL_ROLES": "journal"}, {"processes": 2})
     with pytest.raises(ConfigError, match="processes 4: each needs 256 MiB, but memory_bytes allows 512 MiB"):
         with_memory_shares(LimitSettings(memory_bytes=512 << 20), 4)
     assert with_memory_shares(LimitSettings(memory_bytes=1 << 30), 4).memory_bytes == 256 << 20

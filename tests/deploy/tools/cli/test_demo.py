@@ -65,7 +65,7 @@ def test_the_printed_commands_work(tmp_path: Path) -> None:
         shown = paste(f"{boreal} data history show --data {directory} --limit 1").stdout
         assert re.search(r'update .* products .* {"id": 1}\n\(1 row\)', shown), shown
         # These name the demo, but must not choose it.
-        for command in ("stop", "node member lead", "data verify", "data backup saved"):
+        for command in ("stop", "data scrub", "data verify", "data backup saved"):
             done = paste(f"{boreal} {command}", directory=tmp_path)
             assert done.returncode == 1
             assert f"process ID {holder(Path(directory))}, use --data {directory}\n" in done.stderr

@@ -134,15 +134,18 @@ def test_commands_in_a_project_with_the_same_package_names(scripts: Path, projec
 @pytest.mark.release
 def test_a_cluster_in_a_project_with_the_same_package_names(scripts: Path, project: Path) -> None:
     (project / "deploy/__init__.py").touch()
-    command = [scripts / "python", "-m", "boreal", "sandbox", "start", "--base-port", "0"]
+    command = [scripts / "python", "-m", "boreal", "serve", "--regions", "a,b,c", "--zones", "1"]
+    command += ["--pg-port", "0", "--api-port", "0"]
     with subprocess.Popen(
         command, cwd=project, env=foreign_environment(), stdout=subprocess.PIPE, text=True
     ) as cluster:
         try:
             assert cluster.stdout is not None
-            assert any("psql" in line for line in cluster.stdout)
-            assert "leader" in run(scripts / "boreal", "sandbox", "status", cwd=project)
-            load = [scripts / "boreal", "load", "--seconds", "0", "--workload", "bank"]
+            assert any("A fleet of 3 hosts" in line for line in cluster.stdout)
+            assert "postgresql://" in run(
+                scripts / "boreal", "cluster", "create", "shop", "--multi-region", cwd=project
+            )
+            load = [scripts / "boreal", "load", "shop", "--seconds", "0", "--workload", "bank"]
             with subprocess.Popen(
                 load, cwd=project, env=foreign_environment(), stdout=subprocess.PIPE, text=True
             ) as users:
