@@ -141,7 +141,7 @@ ALERTS = (
         'boreal_ranges{replicas="0"} > 0',
         "1m",
         "critical",
-        "{{ $value }} key ranges have no serving replica, so reading them fails. Start their storage nodes.",
+        "{{ $value }} key ranges have no serving replica, so reading them fails. Start their hosts.",
     ),
     Alert(
         "BorealStorageNodeUnreachable",
@@ -155,7 +155,7 @@ ALERTS = (
         f"boreal_storage_node_disk_free_ratio < {DISK_FREE_MIN:g}",
         "5m",
         "warning",
-        "The disk of storage node {{ $labels.node }} is almost full. Add a storage node.",
+        "The disk of storage node {{ $labels.node }} is almost full. Add a host.",
     ),
     Alert(
         "BorealClockWrong",
