@@ -173,7 +173,7 @@ class LocalCluster:
 
         Args:
             nodes_per_region: The number of SQL nodes in each region, except that of the witness. Nodes 1 to `regions`
-                are the voters. The others are non-voting followers, which `add_followers` adds to the cluster.
+                are the voters. The others are non-voting replicas, which `add_followers` adds to the cluster.
             gateways, storage_nodes: The number of stateless gateways (g1, g2, …) and of storage nodes (s1, s2, …) in
                 each region, except that of the witness. With storage nodes, the voters have no tables.
             witness: Whether the last region has only a witness.

@@ -40,7 +40,7 @@ NODE_MAX = (1 << NODE_BITS) - 1
 LEASED_NODES = range(767, 511, -1)
 """The numbers that stateless gateways lease, in order of preference (`frontend.services.node_leases`).
 
-Members count up from 1, and inventories count non-voting followers down from `NODE_MAX`.
+Members count up from 1, and inventories count non-voting replicas down from `NODE_MAX`.
 """
 
 BLOCK_MAX = 1_000_000

@@ -3,7 +3,7 @@
 Goal: a consumer that reconnects to another node, because its node failed or for any other reason, resumes from its slot
 immediately and misses no change.
 
-Method: a voting member and a non-voting follower run as real processes. Replication connections use libpq directly.
+Method: a voting member and a non-voting replica run as real processes. Replication connections use libpq directly.
 """
 
 from __future__ import annotations

@@ -47,6 +47,10 @@ REPLACEMENTS = {
     r"lately": "recently",
     r"doomed": "to be dropped",
     r"storeys?": "layer",
+    r"(?<!boreal )local gateways?": "secondary process",
+    r"version archives?|archived (row )?versions?": "history store",
+    r"relayed (client|connection|session)s?": "proxied",
+    r"copy (of|from) a past time": "clone",
 }
 """Each rejected word or phrase as a regular expression, and what to write instead."""
 
