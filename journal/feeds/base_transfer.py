@@ -93,6 +93,7 @@ def read_base(disk: Disk, directory: str) -> Generator[BasePiece, None, None]:
     for name in disk.names(directory):
         file = disk.open(f"{directory}/{name}")
         try:
+            # The hash marks a file's last chunk, so even an empty file is sent as one chunk.
             digest, offset, size = hashlib.sha256(), 0, file.size()
             while True:
                 data = file.read(CHUNK_BYTES, offset)
@@ -115,7 +116,7 @@ class BaseWriter:
         self._disk = disk
         self._directory = directory
         disk.make_directory(directory)
-        for name in disk.names(directory):
+        for name in disk.names(directory):  # An interrupted transfer may have left files of another snapshot.
             disk.remove(f"{directory}/{name}")
         self._name = ""
         self._file: DiskFile | None = None
@@ -124,6 +125,7 @@ class BaseWriter:
 
     def write(self, piece: BasePiece) -> None:
         """Write the next chunk, and verify and fsync the file after its last one. Raises CorruptData or OSError."""
+        # The name comes from the network, and must not lead out of the directory.
         if self._file is None:
             if not piece.name or "/" in piece.name or piece.name.startswith("."):
                 raise CorruptData(f"the base snapshot contains the invalid file name {piece.name!r}")
@@ -131,15 +133,17 @@ class BaseWriter:
             self._file = self._disk.open(f"{self._directory}/{piece.name}", create=True)
         elif piece.name != self._name:
             raise CorruptData(f"file {self._name} of the base snapshot is incomplete")
+
         self._file.write(piece.data, self._size)
         self._size += len(piece.data)
         self._digest.update(piece.data)
+
         if piece.sha256:
             if piece.sha256 != self._digest.digest():
                 raise CorruptData(f"file {self._name} of the base snapshot has a checksum mismatch")
             self._file.fsync()
             self.close()
-        elif self._size % _SYNC_BYTES < len(piece.data):
+        elif self._size % _SYNC_BYTES < len(piece.data):  # This chunk has crossed a multiple of `_SYNC_BYTES`.
             self._file.fsync()
 
     def close(self) -> None:

@@ -71,6 +71,7 @@ def read_mark(disk: Disk, directory: str, *, if_damaged: CatchUpMarker = CatchUp
     path = f"{directory}/{_MARK}"
     try:
         with reading(path):
+            # An empty file is damaged too, and must not be read as the value of NONE.
             return CatchUpMarker(read_file(disk, path) or b"nothing")
     except (ValueError, CorruptData):
         logger.warning("%s is damaged; catching up again", path)
@@ -140,36 +141,42 @@ class CatchUp:
         Raises:
             NodeFatal: The disk failed, or no feed continues this member's event log because its history has diverged.
         """
-        attempt = corrupt = voter = 0
-        lacking = 0  # failed attempts since a peer reported that it has removed the needed events
+        attempt = corrupt_count = still_voter_count = 0
+        lacking_count = 0  # failed attempts since a peer reported that it has removed the needed events
         while self._running():
             sources = self._member.sources()
             if sources:
                 peer = sources[attempt % len(sources)]
                 try:
-                    if lacking > len(sources):
+                    # A base snapshot costs far more than events, so every peer is asked for those first.
+                    if lacking_count > len(sources):
                         await self._base_from(peer)
+                    # The leader is spared until the other peers have had their turn.
                     if await self._from(peer, spares_leader=attempt < len(sources) - 1):
                         return
                 except CorruptData as error:
-                    corrupt += 1
+                    # One peer's records may be damaged. If all fail repeatedly, it is this member that differs.
+                    corrupt_count += 1
                     logger.error("%s", error)
-                    if corrupt > 2 * len(sources):
+                    if corrupt_count > 2 * len(sources):
                         raise
                 except StillVoter as error:
                     # Either the peer lags and has not seen the removal yet, or the member was never removed.
-                    voter += 1
-                    if voter >= _STILL_VOTER_MAX * len(sources):
+                    still_voter_count += 1
+                    if still_voter_count >= _STILL_VOTER_MAX * len(sources):
                         raise DirectoryLost(str(error)) from error
                     logger.warning("%s reports that %s", peer.name, error)
                 except (OSError, FeedRefused) as error:
+                    # These are retried without limit, because the member is of no use until a peer serves it.
                     needs_base = isinstance(error, FeedRefused) and error.begins_later
                     level = logging.INFO if needs_base else logging.WARNING
                     logger.log(level, "catching up from %s failed: %s", peer.name, error)
-                    lacking += bool(lacking or needs_base)
-                    if lacking > 2 * len(sources):
+                    if lacking_count or needs_base:
+                        lacking_count += 1
+                    if lacking_count > 2 * len(sources):
                         # No peer had a usable base snapshot. One that was unreachable may still retain the events.
-                        lacking = 0
+                        lacking_count = 0
+
             attempt += 1
             if attempt >= len(sources):  # the peers may all be waiting for a feed too
                 self._member.end_if_restored()
@@ -185,9 +192,12 @@ class CatchUp:
             await member.take_base(peer, stream)
 
     async def _from(self, peer: Peer, *, spares_leader: bool) -> bool:
+        """Take one peer's feed, and return whether the catch-up is complete. Raises what `run` handles."""
         member = self._member
         events = member.events
         logger.info("catching up from %s, from position %d on", peer.name, events.position + 1)
+
+        # An earlier feed may have ended within a large event, whose parts are not sent again.
         async with aclosing(self._client.open(peer, events.position + 1, events.open_part)) as stream:
             async for message in stream:
                 if not self._running():
@@ -218,11 +228,12 @@ class CatchUp:
         try:
             for kind, index, payload in message.records:
                 found = events.append_record(f"the feed of {peer.name}", kind, index, payload)
-                if appended and (found[0].part or found[0].more):
+                is_part = found[0].part or found[0].more
+                if is_part and appended:  # The small events before it go first.
                     member.take_records(appended)
                     appended = []
                 appended += found
-                if found[0].part or found[0].more:
+                if is_part:
                     member.take_records(appended)
                     appended = []
                     await asyncio.sleep(0)
@@ -234,11 +245,18 @@ class CatchUp:
                 member.take_records(appended)
 
     async def _end(self, peer: Peer, message: FeedCut) -> None:
+        """Resume Raft after a feed's cut, or raise FeedRefused if this member cannot continue from there."""
         events = self._member.events
+
+        # With events beyond the cut, the member would apply their entries a second time.
         if message.position != events.position or message.raft_index < events.raft_index:
             raise FeedRefused(f"{peer.name} is not ahead of this member")
+
+        # After a base snapshot, verdicts up to `judged_through` may depend on events that this member never had.
         if events.position < events.beginning.judged_through:
             raise FeedRefused(f"{peer.name} cannot hand over at position {events.beginning.judged_through} yet")
+
+        # Being listed as a voter counts against this member only if the peer's configuration is known to be the newest.
         try:
             await self._member.continue_after(message)
         except StillVoter as error:

@@ -55,6 +55,7 @@ FEEDS_MAX = 64
 WINDOW = 8
 SILENCE_SECONDS_MAX = 5.0
 _CUT_SECONDS_MAX = 1.0
+"""If sending the records up to a cut takes longer than this, the feed continues to a newer cut."""
 
 
 class FeedRequest(msgspec.Struct, array_like=True):
@@ -155,39 +156,48 @@ class FeedServer:
         self._spawn = spawn
         self._leads = leads
         self._cut = cut
-        self._count = 0
+        self._count = 0  # of the feeds that are being served
         self.base: BaseSnapshotProvider | None = None
         self.lost_through: Callable[[], int] = int
         self._requests: dict[Channel, _Requests] = {}
         endpoint.serve(_NEXT, self._on_request)
 
     def _on_request(self, channel: Channel, request: FeedRequest, reply: Reply) -> None:
-        if (requests := self._requests.get(channel)) is None:
+        """Queue a request for the channel's feed to answer. The first request starts that feed."""
+        requests = self._requests.get(channel)
+        if requests is None:
             requests = self._requests[channel] = _Requests()
             channel.may_be_silent = True  # a slow fsync at the receiver must not restart a long transfer
             channel.on_closed.append(lambda _: self._requests.pop(channel).put_nowait(reply))  # wakes `_send`
             self._spawn(self._serve(channel, request, requests))
+
+        # A receiver never has more requests open than the window, so this one is not following the protocol.
         if requests.qsize() < WINDOW:
             requests.put_nowait(reply)
         else:
             channel.close()
 
     async def _serve(self, channel: Channel, request: FeedRequest, requests: _Requests) -> None:
+        """Send one feed: the header, and then the events or the base snapshot, unless the header refuses."""
         events, send = self._events, partial(self._send, channel, requests)
         refused, begins_later = self._refusal(request), request.position < self._beginning().next_position
         header = FeedHeader(refused, self._membership.configuration, self._leads(), begins_later, events.timelines)
-        requests.get_nowait()(header)
+        reply = requests.get_nowait()  # `_on_request` has queued the first request before this task runs.
+        reply(header)
         if refused:
             level = logging.INFO if begins_later else logging.WARNING  # the peer then asks for the base snapshot
             logger.log(level, "refused a feed request from %s: %s", channel.name, refused)
             return
+
         self._count += 1
+        assert self._count <= FEEDS_MAX
         try:
             if request.base is BaseWanted.NOTHING:
                 await send(self._until_cut(request.position, request.parts_known))
-                if self.base is not None:
+                if self.base is not None:  # The receiver no longer needs the events kept since its base snapshot.
                     self.base.end_loan(channel.name)
             elif request.base is not BaseWanted.BEGINNING and self.base is not None:
+                # The end names the first event after the snapshot, so it is sent while retention is still held back.
                 async with self.base.lend(channel.name) as directory:
                     await send(read_base(self._disk, directory))
                     await send([self._base_end()])
@@ -195,7 +205,7 @@ class FeedServer:
                 await send([self._base_end()])
         except (BorealError, IndexError, OSError) as error:  # the next events to send may have been removed
             logger.info("the feed to %s ended: %s", channel.name, error)
-            channel.flush()
+            channel.flush()  # The records that were sent are still of use to the receiver.
             channel.close()
         finally:
             self._count -= 1
@@ -207,6 +217,7 @@ class FeedServer:
         return next((each for each in headers if each.next_position > lost_through), self._events.beginning)
 
     def _base_end(self) -> BaseEnd:
+        """Return the last message of a base snapshot, which says where the receiver's event log begins."""
         events, beginning = self._events, self._beginning()
         # The receiver must not adjudicate an entry from before the floor that has let this member remove recent events.
         if beginning.previous_ts > max(events.commit_ts - WINDOWS_KEPT * self._machine.adjudicator.window_us, 0):
@@ -215,9 +226,12 @@ class FeedServer:
         return BaseEnd(beginning)
 
     def _refusal(self, request: FeedRequest) -> str:
+        """Return why this member cannot serve a request, or ""."""
         first, last = self._beginning().next_position, self._machine.frontier.position
         if self._count >= FEEDS_MAX:
             return f"this member is already serving the maximum of {FEEDS_MAX} feeds"
+
+        # Any member can say where its log begins, but only some have the files.
         if request.base in (BaseWanted.FILES, BaseWanted.SYSTEM_FILES):
             if self.base is None:
                 return "this member has no base snapshot"
@@ -225,6 +239,8 @@ class FeedServer:
                 return 'this member has no tables; if no member has, the new one needs roles = ["journal"] too'
         if request.base is not BaseWanted.NOTHING:
             return ""
+
+        # The position after the last event is valid: that receiver needs only a cut.
         if request.position < first:
             return f"position {request.position} is not retained; the oldest is {first}"
         if request.position > last + 1:
@@ -234,6 +250,8 @@ class FeedServer:
     async def _send(self, channel: Channel, requests: _Requests, messages: Iterable[FeedMessage]) -> None:
         """Send the messages, and sleep between them to keep the feed within its share of the event loop's time."""
         worked_seconds, began = 0.0, self._monotonic()
+
+        # Producing a message reads the disk, so it counts as work. Waiting for the next request does not.
         for message in messages:
             worked_seconds += self._monotonic() - began
             reply = await requests.get()
@@ -243,6 +261,8 @@ class FeedServer:
             reply(message)
             channel.flush()
             worked_seconds += self._monotonic() - began
+
+            # Each feed may work for `LOOP_SHARE / _count` of the time, and sleeps for the rest.
             pause_seconds = worked_seconds * (self._count / LOOP_SHARE - 1)
             if pause_seconds < PAUSE_SECONDS_MIN:
                 await asyncio.sleep(0)
@@ -257,24 +277,30 @@ class FeedServer:
         while True:
             cut, began = self._cut(), loop.time()
             position = yield from self._records(position, cut.raft_index, skip)
-            skip = 0
+            skip = 0  # It applies only to the first event.
             if loop.time() - began < _CUT_SECONDS_MAX:
                 break
+
             # Sending took so long that the Raft logs may have been compacted past this cut, so continue to a newer one.
         cut.position = position - 1
         yield cut
 
     def _records(self, position: int, index_max: int, skip: int) -> Generator[FeedRecords, None, int]:
         """Yield the records of published events up to the Raft index `index_max`. Return the next position."""
-        place: RecordBoundary | None = None
-        while position <= (end := self._machine.frontier.position):
+        place: RecordBoundary | None = None  # It saves each later read the search for its position.
+        while position <= self._machine.frontier.position:
+            # The log may already have parts of an event that is not published, and events after the cut.
+            end = self._machine.frontier.position
             read = read_batch(self._events, position, place, end, BATCH_BYTES)
             batch = [each for each in read if each.last <= end and each.record.index <= index_max]
             if not batch:
                 break
             _, last, is_complete, place = batch[-1]
             yield FeedRecords([(record.kind, record.index, record.payload) for record, *_ in batch[skip:]])
-            position, skip = last + is_complete, max(0, skip - len(batch))
+
+            # A batch may end within a large event, and the known parts may fill several batches.
+            position = last + 1 if is_complete else last
+            skip = max(0, skip - len(batch))
         return position
 
 
@@ -302,11 +328,14 @@ class FeedClient:
         window = 1  # The caller may choose another peer when it has read the header.
         try:
             while True:
+                # Several open requests hide the round trip, and bound what the sender can have in flight.
                 while len(replies) < window:
                     replies.append(asyncio.Future())
                     channel.request(_NEXT, request, partial(resolve_future, replies[-1]))
                 async with asyncio.timeout(SILENCE_SECONDS_MAX):
                     message = await replies.popleft()
+
+                # A request gets None when its channel closes.
                 if message is None:
                     raise ConnectionError(f"the feed of {peer.name} ended")
                 if isinstance(message, FeedHeader) and message.refused:

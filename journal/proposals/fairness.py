@@ -70,6 +70,8 @@ class Fairness:
         """Record the verdict of a forwarded proposal; a conflict marks its key as contended."""
         if verdict.outcome is not _CONFLICT:
             return
+
+        # Inserting the key anew keeps the dictionary in order of expiry, so the first key is always the one to drop.
         contended = self.contended
         contended.pop(verdict.key, None)
         if len(contended) >= CONTENDED_KEYS_MAX:
@@ -94,14 +96,19 @@ class Fairness:
             True if the proposal is delayed and will be passed to the `release` callback; False if the caller must queue
                 it.
         """
+        # A large transaction is slow anyway, and a few samples give no reliable median.
         if proposal.fragments or not self._is_contended(proposal) or len(self._ages_us) < _AGES_MIN:
             return False
         if len(self.held) >= HELD_MAX or self._held_bytes + len(waiting.data) > HELD_BYTES_MAX:
             return False
-        wanted_us = sorted(self._ages_us)[len(self._ages_us) // 2]
-        seconds = min((wanted_us - (self._now_us() - proposal.snapshot)) / 1e6, HOLD_SECONDS_MAX)
+
+        # The median ignores a minority of slow remote clients.
+        median_age_us = sorted(self._ages_us)[len(self._ages_us) // 2]
+        age_us = self._now_us() - proposal.snapshot
+        seconds = min((median_age_us - age_us) / 1e6, HOLD_SECONDS_MAX)
         if seconds <= 0:
             return False
+
         number = self._next = self._next + 1
         self.held[number] = waiting
         self._held_bytes += len(waiting.data)
@@ -113,19 +120,26 @@ class Fairness:
         for number in list(self.held):
             self._timers[number].cancel()
             self._release_one(number)
+        assert not self._held_bytes, "the size of the delayed proposals is miscounted"
 
     def _release_one(self, number: int) -> None:
+        """End the delay of one proposal, and pass it on to the queue."""
         del self._timers[number]
         waiting = self.held.pop(number)
         self._held_bytes -= len(waiting.data)
         self._release(waiting)
 
     def _is_contended(self, proposal: Proposal) -> bool:
+        """Check whether a proposal writes a contended key. Expired keys are dropped on the way."""
         contended, now = self.contended, self._loop.time()
+
+        # The keys are in order of expiry, so all are valid once the first one is.
         while contended:
             oldest = next(iter(contended))
             if contended[oldest] > now:
                 return any(key in contended for key, _, _ in proposal.writes)
             del contended[oldest]
+
+        # The contention is over. The next may involve another region, with other ages.
         self._ages_us.clear()
         return False

@@ -37,6 +37,7 @@ _BUSY_SECONDS = 25e-6
 _ROUND_SECONDS_MAX = 0.003
 """The other members count as nearby if a batch is applied within this time of being ordered."""
 _DECAY = 1 / 16
+"""The share by which the estimate of concurrent transactions falls with each fsync."""
 
 
 class Wait(enum.IntEnum):
@@ -75,18 +76,25 @@ class GroupCommit:
             count: Number of queued proposals.
             in_flight: Whether an earlier batch is still being replicated to the other members' disks.
         """
+        # Waiting for the last few transactions would leave the CPU with nothing to do during the fsync.
         if count >= _SHARE * self.concurrent:
             return Wait.NO
+
+        # One iteration of the event loop shows whether it has other work.
         now = self._seconds()
         if not self._began:
             self._began = self._looked = now
             return Wait.TURN
+
+        # If the iteration took time, it has served statements, and more proposals are likely to follow.
         busy = now - self._looked > _BUSY_SECONDS
         self._looked = now
         if now - self._began >= _SECONDS_MAX:
             return Wait.NO
         if busy:
             return Wait.TURN
+
+        # The loop is idle. Waiting pays only if an earlier batch will soon return its clients.
         return Wait.REST if in_flight and self.round_seconds < _ROUND_SECONDS_MAX else Wait.NO
 
     def ordered(self) -> None:
@@ -99,11 +107,12 @@ class GroupCommit:
         Args:
             committing: Number of proposals that are queued, or ordered but not yet applied.
         """
+        # The estimate rises at once and falls slowly, because each fsync sees only some of the active clients.
         self.concurrent = max(committing, self.concurrent - self.concurrent * _DECAY)
 
     def applied(self, seconds: float) -> None:
         """Record that a batch was applied `seconds` after it was ordered."""
-        self.round_seconds += (seconds - self.round_seconds) / 8
+        self.round_seconds += (seconds - self.round_seconds) / 8  # a moving average of about eight batches
 
 
 def group_commit_for(file: DiskFile) -> GroupCommit | None:

@@ -32,11 +32,12 @@ from journal.event import (
 )
 from journal.value_chunks import split_write
 
-_WRITE_OVERHEAD_BYTES = 12
+_WRITE_OVERHEAD_BYTES = 12  # an upper estimate of what the encoding adds to a key and its value
 _HEADER_GROWTH_BYTES_MAX = 16  # for the number of fragments and the renewed snapshot
 _LOCKS_PER_FRAGMENT = 4096
 _STAGING_STEPS_MAX = 400
 _STAGING_STEP_SECONDS = 0.005
+"""The sender polls the storage view at this interval, at most `_STAGING_STEPS_MAX` times. Then it goes on anyway."""
 
 _LOST = Verdict(Outcome.NOT_LEADER, reason="the leader changed while the transaction was being sent")
 
@@ -141,13 +142,17 @@ class LargeTransaction:
         self._snapshot = snapshot
         self._bytes_max = bytes_max
         self._bulk_keys_max = bulk_keys_max
+
+        # What the conflict check needs to know about the fragments sent so far.
         self._keys_count = 0
         self._relation_locks: list[Lock] = []  # The adjudicator looks for these only in the proposal.
         self._system: list[Lock] = []  # keys written or locked in system relations
         self._system_bytes = 0
-        self._hashes: KeyHashes | None = KeyHashes()
+        self._hashes: KeyHashes | None = KeyHashes()  # None once there are too many
+
+        # The state of the transfer. The first refusal ends it.
         self._bytes = 0
-        self._number = 0
+        self._number = 0  # of the next fragment, and so the count of those sent
         self._refused: Verdict | None = None
         self._route = replica.route()
         self.is_view_flushing: Callable[[], bool] = bool
@@ -165,7 +170,7 @@ class LargeTransaction:
                     if not await self.add(chunk):
                         break
             return await self.commit(header)
-        except BaseException:
+        except BaseException:  # Also on cancellation, or every member would keep the fragments until they expire.
             self.abandon()
             raise
 
@@ -174,8 +179,11 @@ class LargeTransaction:
 
         Return False once the transaction can no longer commit.
         """
+        # A lock whose key is only a relation's prefix covers that relation. It is kept for the proposal.
         pending = [lock for lock in locks or () if len(lock[0]) != RELATION_BYTES]
         self._relation_locks += [lock for lock in locks or () if len(lock[0]) == RELATION_BYTES]
+
+        # Encoded writes are decoded only if they must be split.
         if isinstance(writes, PackedWrites):
             if len(writes.packed) <= self._replica.entry_bytes_max:
                 if self._refused is None:
@@ -185,6 +193,8 @@ class LargeTransaction:
         for some in self._divided(writes):
             if self._refused is None:
                 await self._send(pack(some), [], some)
+
+        # Locks are divided like writes without values, so that their fragments respect the same size limit.
         for start in range(0, len(pending), _LOCKS_PER_FRAGMENT):
             as_writes = [(key, b"", kind) for key, kind in pending[start : start + _LOCKS_PER_FRAGMENT]]
             for some in self._divided(as_writes):
@@ -198,18 +208,25 @@ class LargeTransaction:
         """Submit the final proposal and return its verdict, which covers all fragments sent."""
         room = self._replica.entry_bytes_max - _HEADER_GROWTH_BYTES_MAX
         header = self._with_relation_locks(header)
-        # A lock in the proposal of a bulk transaction would cover its whole relation, even a system relation.
+
+        # The proposal must fit into one entry, so its locks may have to go ahead as fragments. They also do if one is
+        # on a system key: in the proposal of a bulk transaction, it would cover its whole relation.
         is_bulk = self._keys_count + len(header.writes) + len(header.locks) > self._bulk_keys_max
-        if (is_bulk and any(key < FIRST_TABLE for key, _ in header.locks)) or len(encode_proposal(header)) > room:
+        locks_system_key = is_bulk and any(key < FIRST_TABLE for key, _ in header.locks)
+        if locks_system_key or len(encode_proposal(header)) > room:
             await self.add([], header.locks)
             header = self._with_relation_locks(msgspec.structs.replace(header, locks=[]))
             if len(encode_proposal(header)) > room:
                 reason = "the transaction's read set and dependencies do not fit into one journal entry"
                 self._refuse(Verdict(Outcome.TOO_LARGE, reason=reason))
+
+        # A bulk transaction is checked by the hashes of its keys, and by the system keys themselves. Both come last.
         if is_bulk:
             await self._send_hashes(header)
         if self._system and is_bulk and self._refused is None:
-            await self._send(PackedWrites(encode_writes([]), 0, 0, self._system), [], is_last=True)
+            await self._send_summary(self._system)
+
+        # The proposal may be sent only if every fragment precedes it in the log.
         await self._until_staged()
         if self._refused is not None:
             self.abandon()
@@ -217,6 +234,7 @@ class LargeTransaction:
         if self._route_changed():
             self.abandon()
             return _LOST
+
         header = msgspec.structs.replace(header, fragments=self._number)
         # Sending many fragments takes time. With the old snapshot, every member would have to check everything that
         # committed in the meantime.
@@ -225,13 +243,20 @@ class LargeTransaction:
         if verdict.outcome in (Outcome.MALFORMED, Outcome.TOO_OLD):
             # A fragment may have been refused, or lost with its leader, since the checks above.
             return self._refused or (_LOST if self._route_changed() else verdict)
-        for _ in range(_STAGING_STEPS_MAX if verdict.committed else 0):
-            if not self.is_view_flushing():
-                break
-            await asyncio.sleep(_STAGING_STEP_SECONDS)
+
+        if verdict.committed:
+            await self._until_flushed()
         return verdict
 
+    async def _until_flushed(self) -> None:
+        """Wait, for a bounded time, until the storage view has flushed, so that a restart need not replay the event."""
+        for _ in range(_STAGING_STEPS_MAX):
+            if not self.is_view_flushing():
+                return
+            await asyncio.sleep(_STAGING_STEP_SECONDS)
+
     def _with_relation_locks(self, header: Proposal) -> Proposal:
+        """Return the header with the locks on whole relations that `add` has held back since the last call."""
         locks, self._relation_locks = header.locks + self._relation_locks, []
         return msgspec.structs.replace(header, locks=locks)
 
@@ -245,7 +270,7 @@ class LargeTransaction:
         self._refuse(_LOST)
         if self._number:
             self._replica.abandon(self._txid)
-            self._number = 0
+            self._number = 0  # A second call has nothing left to discard.
 
     async def _until_staged(self) -> None:
         """Wait, for a bounded time, until the local storage view has staged all fragments.
@@ -258,7 +283,8 @@ class LargeTransaction:
             await asyncio.sleep(_STAGING_STEP_SECONDS)
 
     def _route_changed(self) -> bool:
-        if not self._number:
+        """Check whether fragments may have been lost with a leader or a connection."""
+        if not self._number:  # Nothing has been sent, so any route will do.
             self._route = self._replica.route()
         return self._route != self._replica.route()
 
@@ -267,10 +293,14 @@ class LargeTransaction:
         bound = self._replica.entry_bytes_max
         if not writes:
             return
+
+        # Usually everything fits into one fragment, and no value needs chunks. That case avoids the loop below.
         size = sum([len(key) + len(value) for key, value, _ in writes]) + _WRITE_OVERHEAD_BYTES * len(writes)
         if size <= bound // 2 or (size <= bound and max([len(value) for _, value, _ in writes]) <= bound // 2):
             yield writes
             return
+
+        # `writes[start:place]` is the fragment that is being filled, and `size` its size.
         start = size = 0
         for place, (key, value, _) in enumerate(writes):
             cost = len(key) + len(value) + _WRITE_OVERHEAD_BYTES
@@ -278,6 +308,9 @@ class LargeTransaction:
             if len(key) > (bound if value else 8 * bound):
                 self._refuse(Verdict(Outcome.TOO_LARGE, reason=f"a key has more than {bound} bytes; index its hash"))
                 return
+
+            # A fragment holds at most one chunk, and the order of the writes must stay, so the open fragment goes
+            # first.
             if len(value) > bound // 2:
                 if size:
                     yield writes[start:place]
@@ -285,6 +318,7 @@ class LargeTransaction:
                     yield [piece]
                 start, size = place + 1, 0
                 continue
+
             if size and size + cost > bound:
                 yield writes[start:place]
                 start, size = place, 0
@@ -297,6 +331,9 @@ class LargeTransaction:
         room = self._replica.entry_bytes_max // 2
         if self._system_bytes > room or all(prefix >= FIRST_TABLE for prefix, _ in writes.relations):
             return
+
+        # A kind without a strength is not checked for conflicts. If the keys do not all fit, none is listed, and the
+        # conflict check covers their whole relations.
         touched = [*[(key, kind) for key, _, kind in decode_writes(writes.packed)], *locks]
         found = [
             (key, LOCK_OF_STRENGTH[STRENGTH[kind]]) for key, kind in touched if key < FIRST_TABLE and STRENGTH[kind]
@@ -305,6 +342,7 @@ class LargeTransaction:
         self._system = [] if self._system_bytes > room else self._system + found
 
     def _hash_keys(self, writes: list[Write], locks: list[Lock]) -> None:
+        """Add the hashes of these keys, in case the transaction becomes a bulk one. Drop all beyond `HASHES_MAX`."""
         if self._hashes is not None:
             self._hashes.add(writes)
             self._hashes.add([(key, b"", kind) for key, kind in locks if len(key) > RELATION_BYTES])
@@ -312,7 +350,10 @@ class LargeTransaction:
                 self._hashes = None
 
     async def _send_hashes(self, header: Proposal) -> None:
+        """Send the hashes of all keys, including those in the proposal, in as many fragments as they need."""
         self._hash_keys(header.writes, header.locks)
+
+        # A fragment is sent when it has reached `room`, and its last block may add as much again.
         room = self._replica.entry_bytes_max // 4
         blocks: list[Lock] = []
         size = 0
@@ -322,26 +363,37 @@ class LargeTransaction:
             blocks.append((block, KEY_HASHES))
             size += len(block) + _WRITE_OVERHEAD_BYTES
             if size >= room:
-                await self._send(PackedWrites(encode_writes([]), 0, 0, blocks), [], is_last=True)
+                await self._send_summary(blocks)
                 await asyncio.sleep(0)  # Sorting them has taken some milliseconds.
                 blocks, size = [], 0
         if blocks:
-            await self._send(PackedWrites(encode_writes([]), 0, 0, blocks), [], is_last=True)
+            await self._send_summary(blocks)
+
+    async def _send_summary(self, relations: list[Lock]) -> None:
+        """Send a fragment without writes, whose `relations` carry hashes or system keys for the conflict check."""
+        await self._send(PackedWrites(encode_writes([]), 0, 0, relations), [], is_last=True)
 
     async def _send(
         self, writes: PackedWrites, locks: list[Lock], decoded: list[Write] | None = None, *, is_last: bool = False
     ) -> None:
+        """Send one fragment, or record why the transaction cannot commit.
+
+        `decoded` is `writes` as a list, if the caller has one. `is_last` marks a summary of the earlier fragments,
+        which must not be summarized itself.
+        """
         if not is_last:
             self._keys_count += writes.keys_count
             self._note_system_keys(writes, locks)
             if writes.keys_count and not writes.is_private and self._hashes is not None:
                 self._hash_keys(decoded or decode_writes(writes.packed), locks)
+
         self._bytes += len(writes.packed)
         if self._bytes > self._bytes_max:
             self._refused = Verdict(
                 Outcome.TOO_LARGE, reason=f"the transaction writes more than {self._bytes_max >> 20} MiB"
             )
             return
+
         fragment = Fragment(
             self._txid,
             self._snapshot,
@@ -356,10 +408,13 @@ class LargeTransaction:
         if self._route_changed():
             self._refused = _LOST
             return
+
+        # The count rises before the wait, so that `abandon` knows of this fragment if the wait is canceled.
         self._number += 1
         refused = await self._replica.enqueue_fragment(fragment, self._refuse)
         self._refused = self._refused or refused
 
     def _refuse(self, verdict: Verdict) -> None:
+        """Record why the transaction cannot commit. The first reason stays."""
         # Fragments alone commit nothing, so their loss does not make the transaction's outcome unknown.
         self._refused = self._refused or (_LOST if verdict.outcome is Outcome.UNKNOWN else verdict)

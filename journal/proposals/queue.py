@@ -51,6 +51,8 @@ logger = logging.getLogger(__name__)
 
 _NO_ROOM = Verdict(Outcome.DISK_FULL, reason="only the reserve of disk space is left")
 _OVER_QUOTA = Verdict(Outcome.DISK_FULL, reason=OVER_QUOTA)
+_HEADERS_BYTES = 8192
+"""The disk space that is reserved for an entry beyond its proposals."""
 
 
 class ProposalQueue:
@@ -119,11 +121,13 @@ class ProposalQueue:
         self.bytes_count += len(waiting.data)
 
     def _add_delayed(self, waiting: Waiting) -> None:
+        """Queue a proposal whose delay for fairness has ended. Its proposer no longer wakes the driver."""
         self.add(waiting)
         self._wake()
 
     def is_pending(self, txid: int) -> bool:
         """Check whether this node has proposed the transaction and does not know its outcome yet."""
+        # The proposal may be forwarded, queued, delayed or ordered.
         return (
             txid in self._forwarder.undecided
             or any(
@@ -156,7 +160,7 @@ class ProposalQueue:
         """Wake the sender that has waited longest to add a fragment."""
         while self.capacity_waiters:
             future = self.capacity_waiters.popleft()
-            if not future.done():
+            if not future.done():  # A canceled sender must not use up the turn.
                 future.set_result(None)
                 return
 
@@ -164,11 +168,15 @@ class ProposalQueue:
 
     def next_entry(self) -> bytes | None:
         """Dequeue and return the next Raft entry, or None if nothing can be ordered in this driver iteration."""
+        # The first batch of a term needs a trusted time, and must contain nothing that was forwarded for another term.
         if not self._membership.is_alone and self.term != self._consensus.raftCurrentTerm:
             if not self._clock.is_set:  # The peers' clocks have yet to be read. The driver asks again shortly.
                 self.waits_for = Wait.REST
                 return None
             self._begin_term(self._consensus.raftCurrentTerm)
+
+        # The byte limit keeps an iteration short. During a transfer the log must stand still, so that the successor can
+        # reach its end.
         waiting = self.waiting
         if (
             not waiting
@@ -177,16 +185,23 @@ class ProposalQueue:
             or self._transfer.holding
         ):
             return None
+
+        # Undecided large transactions will need their space when they commit. The disk is measured only when the
+        # estimate has run that low.
         space = self._space
         if space.left_bytes <= COPIES * self._machine.staging.bytes_count:
             self._refuse_what_does_not_fit()
             if not waiting:
                 return None
+
+        # A write that fails after ordering would stop the node, whereas now the proposals can still be refused.
         timestamp = self._clock.now_us()
         if not self._has_space():
             logger.error("no space left for the journal: %d proposals refused", len(waiting))
             self.refuse(Verdict(Outcome.DISK_FULL, reason="no space left for the journal"))
             return None
+
+        # A fragment, an abandonment or a membership change is a whole entry already.
         first = waiting[0]
         if first.proposal is None:
             waiting.popleft()
@@ -201,6 +216,9 @@ class ProposalQueue:
             space.left_bytes -= COPIES * len(entry)
             self._batch = (None, [], timestamp)
             return entry
+
+        # Proposals are batched in arrival order, up to the next whole entry or a limit. The first is always taken. The
+        # proposal of a large transaction stays alone, because its event is published in parts.
         data: list[bytes] = []
         proposals: list[Proposal] = []
         callbacks: list[Callback | None] = []
@@ -217,6 +235,8 @@ class ProposalQueue:
             data.append(encoded)
             proposals.append(proposal)
             callbacks.append(following.callback)
+
+        # Raft appends the entry next, and then calls `on_ordered`, which takes over `_batch`.
         self.bytes_count -= size
         self.iteration_bytes += size
         space.left_bytes -= COPIES * size
@@ -228,14 +248,19 @@ class ProposalQueue:
     def on_ordered(self, index: int, term: int) -> None:
         """Record that the entry returned by `next_entry` has been appended to this node's log."""
         proposals, callbacks, timestamp = self._batch
+
+        # A configuration takes effect as soon as it is in the log.
         if self._late is not None:
             late, self._late = self._late, None
             late.ordered()
+
         if index in self.ordered:
             # The batch that this node put at this index in an earlier term was truncated from its own log, but other
             # members may still have it.
             unknown = Verdict(Outcome.UNKNOWN, reason="the leader changed")
             self.deliver_verdicts((callback, unknown) for callback in self.ordered.pop(index).callbacks)
+
+        # The applier finds the callbacks here, and need not decode the entry.
         if proposals is not None:
             self.ordered[index] = Ordered(term, self._loop.time(), timestamp, proposals, callbacks)
 
@@ -245,10 +270,12 @@ class ProposalQueue:
         This node may have led the earlier term too. The items must not be ordered now, because a peer that applies the
         new term's first entry without having seen its proposal concludes that the proposal will never be ordered.
         """
+        assert term > self.term, "the Raft term has gone back"
         self.term = term
         forwarded = [each for each in self.waiting if each.origin]
         if not forwarded:
             return
+
         self.waiting = deque(each for each in self.waiting if not each.origin)
         refused = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
         for each in forwarded:
@@ -259,6 +286,8 @@ class ProposalQueue:
         """Measure the free disk space, and refuse the queued items for which there is too little."""
         space = self._space
         space.refresh(leads=True)
+
+        # One rotation of the queue keeps the order of the items that stay.
         spare_bytes = space.spare_bytes
         for _ in range(len(self.waiting)):
             each = self.waiting.popleft()
@@ -270,6 +299,10 @@ class ProposalQueue:
             self._reject(each, _OVER_QUOTA if space.quota_bytes <= 0 else _NO_ROOM)
 
     def _fits(self, item: Waiting, spare_bytes: int) -> bool:
+        """Check whether an item may be ordered although disk space is short.
+
+        `spare_bytes` is what the quota still allows for items that add no rows.
+        """
         space = self._space
         if item.proposal is not None:
             if space.left_bytes > 0:
@@ -278,24 +311,34 @@ class ProposalQueue:
         else:
             # Large transactions take as much space again when they commit, and stop early enough for others to go on.
             has_room = space.left_bytes > 0 and space.disk_bytes > 2 * self._machine.staging.bytes_count
+
+            # Membership changes and abandonments are tiny, and may be what ends the shortage.
             if item.late is not None or has_room or not isinstance(content := decode_entry(item.data), Fragment):
                 return True
             writes = decode_writes(content.packed)
-        if values := [value for key, value, _ in writes if key >= FIRST_TABLE]:
-            has_grace = (
-                item.proposal is not None
-                and min(space.disk_bytes, space.quota_bytes + GRACE_BYTES) > 0
-                and any(kind == WriteKind.DELETE for key, _, kind in writes if key >= FIRST_TABLE)
-            )
-            return space.allows_deletes and (has_grace or not any(values)) and len(item.data) <= spare_bytes
-        return sum([len(value) for _, value, _ in writes]) <= spare_bytes
+
+        # There is no room for new rows. Writes to system keys alone, as by DROP TABLE, are how space is freed.
+        table_writes = [(value, kind) for key, value, kind in writes if key >= FIRST_TABLE]
+        if not table_writes:
+            return sum([len(value) for _, value, _ in writes]) <= spare_bytes
+
+        # Deletes free space too, and have no values. Their triggers and foreign keys may write rows, which is allowed a
+        # little beyond a quota, but not on a disk that is really full.
+        only_deletes = not any(value for value, _ in table_writes)
+        has_grace = (
+            item.proposal is not None
+            and min(space.disk_bytes, space.quota_bytes + GRACE_BYTES) > 0
+            and any(kind == WriteKind.DELETE for _, kind in table_writes)
+        )
+        return space.allows_deletes and (has_grace or only_deletes) and len(item.data) <= spare_bytes
 
     def _has_space(self) -> bool:
         """Reserve disk space for the next entry in the Raft log and the event log; return False if that fails.
 
         An event can be larger than its proposal because of its header and hash.
         """
-        size = max(min(self.bytes_count, self._settings.entry_bytes_max), len(self.waiting[0].data)) + 8192
+        # The next entry has at most `entry_bytes_max` of the queue, unless its first item alone is larger.
+        size = max(min(self.bytes_count, self._settings.entry_bytes_max), len(self.waiting[0].data)) + _HEADERS_BYTES
         return self._log.reserve(size) and self._events.reserve(2 * size)
 
     # ---- proposals that this node cannot order ----------------------------------------------------------------------
@@ -309,10 +352,14 @@ class ProposalQueue:
         leads = self._consensus.is_leader
         if leads or not self.waiting:
             self._leaderless_since = None
+
+        # A delay makes sense only on a leader that goes on ordering.
         if not leads or self._transfer.holding:
             self.fairness.release()
         if leads:
             return
+
+        # Queued items are in no log, so they can go elsewhere. Ordered ones may still commit under the new leader.
         if self.waiting:
             self.redirect()
         if self.ordered:
@@ -325,16 +372,17 @@ class ProposalQueue:
         Complete entries, proposals forwarded by peers and proposals whose fragments took another route are rejected
         with NOT_LEADER. So is everything else if no leader is known for `election_seconds_max`.
         """
+        # The items wait for one election, so that a change of leader fails no transaction.
         if self._consensus.leader_name is None:
             now = self._loop.time()
             if self._leaderless_since is None:
                 self._leaderless_since = now
-            if (
-                now - self._leaderless_since
-                > self._settings.election_seconds_max + 2 * self._consensus.timing.extension
-            ):
+            election_seconds = self._settings.election_seconds_max + 2 * self._consensus.timing.extension
+            if now - self._leaderless_since > election_seconds:
                 self.refuse(Verdict(Outcome.NOT_LEADER, reason="this node is no longer the leader"))
             return
+
+        # A peer's proposal was meant for this node's term only, and fragments are valid only by one route.
         self._leaderless_since = None
         refused = Verdict(Outcome.NOT_LEADER, reason="this node is no longer the leader")
         for each in self._empty():
@@ -352,12 +400,14 @@ class ProposalQueue:
         self.wake_capacity_waiter()
 
     def _reject(self, item: Waiting, verdict: Verdict) -> None:
+        """Report that an item, which has left the queue, will never be ordered. A local callback runs later."""
         if item.refuse is not None and item.proposal is not None:
             item.refuse(item.proposal.txid, verdict)
         elif item.callback is not None:
             self._loop.call_soon(item.callback, verdict)
 
     def _empty(self) -> deque[Waiting]:
+        """Remove and return all queued items. The caller must forward or reject each of them."""
         waiting, self.waiting, self.bytes_count = self.waiting, deque(), 0
         return waiting
 
@@ -365,7 +415,7 @@ class ProposalQueue:
         """Send `verdict` to all unapplied proposals that this node ordered before `before` (event loop time)."""
         for index, ordered in list(self.ordered.items()):
             if ordered.since < before:
-                del self.ordered[index]
+                del self.ordered[index]  # If the entry is applied after all, its proposers get no second verdict.
                 for callback in ordered.callbacks:
                     if callback is not None:
                         self._loop.call_soon(callback, verdict)

@@ -27,7 +27,7 @@ def retrying(propose: Propose) -> Propose:
     """
 
     def propose_with_retry(proposal: Proposal, callback: Callback) -> None:
-        deadline = 0.0
+        deadline = 0.0  # Set at the first refusal, so that a successful commit never reads the clock.
 
         def answer(verdict: Verdict) -> None:
             nonlocal deadline

@@ -53,8 +53,8 @@ _RESERVED_US = 4_000_000
 """
 
 _NAME = "transaction-ids"
-_SLOT = struct.Struct("<QI")
-_SLOT_BYTES = 512
+_SLOT = struct.Struct("<QI")  # the mark (µs) and its CRC
+_SLOT_BYTES = 512  # One sector each, so that a torn write damages only one slot.
 _SLOTS = 2
 
 
@@ -105,15 +105,19 @@ class TransactionIds:
 
     def next(self) -> int:
         """Return a new id of at most 63 bits. Errors from `reserve` propagate."""
+        # Ids increase even if the clock stands still or goes back.
         now = self._wall_us()
         if now <= self._last_us:
             now = self._last_us + 1
+
+        # The mark must be durable before an id beyond it is used. The limit may bring the id back below the mark.
         if now > self._reserved_us and self._reserve is not None:
             if self._limit is not None:  # A clock that is far ahead always gets here.
                 now = max(min(now, self._limit()), self._last_us + 1)
             if now > self._reserved_us:
                 self._reserve(now + _RESERVED_US)
                 self._reserved_us = now + _RESERVED_US
+
         self._last_us = now
         return (now << NODE_BITS) | self._node
 
@@ -128,11 +132,14 @@ class TransactionIds:
         """
         if not 0 < count <= BLOCK_MAX:
             raise ValueError(f"a block of {count} ids is not within 1 … {BLOCK_MAX}")
+
+        # The block takes consecutive microseconds from `first` on, and the mark must cover the last of them.
         first = self.next()
         last_us = self._last_us + count - 1
         if last_us > self._reserved_us and self._reserve is not None:
             self._reserve(last_us + _RESERVED_US)
             self._reserved_us = last_us + _RESERVED_US
+
         self._last_us = last_us
         return range(first, first + (count << NODE_BITS), 1 << NODE_BITS)
 
@@ -155,7 +162,7 @@ class TransactionIds:
         """
         self._source = _Blocks(blocks)
         self._wall_us = self._source.wall_us
-        self._reserve = None
+        self._reserve = None  # The parent's mark covers every block.
 
 
 class _Blocks:
@@ -167,7 +174,7 @@ class _Blocks:
 
     def wall_us(self) -> int:
         """Return the next reserved timestamp. It is later than the previous one, and no other transaction gets it."""
-        for txid in self._ids:
+        for txid in self._ids:  # This takes one id, if the block has any left.
             return txid >> NODE_BITS
         self._ids = iter(self._blocks())
         return next(self._ids) >> NODE_BITS
@@ -179,7 +186,8 @@ def ordered_id(position: int, commit_ts: int) -> int:
     The low 32 bits are those of the position, because replication clients compare only those, modulo 2³². The bits
     above are those of the time (µs), so that ids also increase across a dump and restore.
     """
-    return FIRST_ORDERED_ID + (commit_ts << NODE_BITS & -(1 << 32)) + position
+    time_bits = (commit_ts << NODE_BITS) & -(1 << 32)  # The mask clears the low 32 bits.
+    return FIRST_ORDERED_ID + time_bits + position
 
 
 def time_of_transaction(txid: int) -> int:
@@ -210,14 +218,19 @@ class IdMark:
             content = ForgivingReader(self._file).read(_SLOTS * _SLOT_BYTES, 0)
             if is_new or not content.strip(b"\0"):
                 # No id has been allocated under this file yet, because no `write` has completed.
+                # Allocating both slots now means that no later write needs disk space.
                 self._file.write(bytes(_SLOTS * _SLOT_BYTES), 0)
                 self._file.fsync()
                 disk.fsync_directory(directory)
+
+        # The larger valid mark is the newer one.
         slots = [content[place * _SLOT_BYTES :][: _SLOT.size] for place in range(_SLOTS)]
         marks = [_read(slot) for slot in slots]
         if not any(marks) and content.strip(b"\0"):
             # Ids follow the clock, so the mark matters only if the clock has gone back too.
             logger.warning("%s is damaged; transaction ids continue after the last commit timestamp", self._path)
+
+        # The next write goes to the other slot, so that this mark survives if the write is torn.
         self.us = max(marks)
         self._next = 1 - marks.index(self.us) if self.us else 0
 
@@ -241,6 +254,7 @@ class IdMark:
 
 
 def _read(slot: bytes) -> int:
+    """Return the mark (µs) in a slot, or 0 if the slot is unused, torn or damaged."""
     if len(slot) < _SLOT.size:
         return 0
     us, checksum = _SLOT.unpack(slot)

@@ -43,6 +43,8 @@ from journal.proposals.transaction_ids import TransactionIds, node_of_transactio
 from journal.reads.barriers import ReadCallback
 
 CLOCKS_APART_US_MAX = 300_000_000
+_FIRST_TRANSACTION_ID = 1 << 32
+"""No transaction has a smaller id. Those numbers are the OIDs of catalog objects."""
 
 
 class TransactionStatus(enum.Enum):
@@ -88,21 +90,30 @@ async def resolve(journal: Journal, txid: int, *, fences: bool = True) -> Transa
     """
     if txid <= 0:
         return TransactionStatus.UNKNOWN  # not a valid transaction id
+
+    # Without a quorum the search still runs: finding the event proves the commit, though missing it proves nothing.
     is_current = await result_of(journal.reads.barrier) is None
     search = _Search(journal, txid)
     if await search.finds():
         return TransactionStatus.COMMITTED
+
     if search.is_complete and journal.machine.adjudicator.given_up(txid):
         # The transaction may have committed, and been fenced only afterward, while the search was running.
         return await search.after_fence()
+
+    # A verdict is on its way, so a fence would needlessly abort the transaction.
     if journal.queue.is_pending(txid):
         return TransactionStatus.PENDING
+
+    # A fence leads to ABORTED only if the search has seen everything, and the id can belong to a transaction.
     if not is_current or not search.is_complete or search.began_us > journal.clock.now_us() + CLOCKS_APART_US_MAX:
         return TransactionStatus.UNKNOWN
-    if txid < 1 << 32:  # No transaction has such an id, and the fence would change the catalog object with that OID.
+    if txid < _FIRST_TRANSACTION_ID:  # The fence would change the catalog object with that OID.
         return TransactionStatus.UNKNOWN
     if not fences:
         return TransactionStatus.PENDING
+
+    # The transaction may be ordered just before the fence, so the search continues afterward.
     own = journal.transaction_ids.next()
     who = (node_of_transaction(own), "", "sys.transaction_status")
     verdict = await journal.submit(
@@ -133,10 +144,13 @@ class _Search:
         adjudicator = self._journal.machine.adjudicator
         if adjudicator.committed(self._txid) is not None:
             return True
+
         # Capture both bounds now: while the log is read, the adjudicator adds and evicts events.
         through, known_since = self._journal.machine.frontier.commit_ts, adjudicator.known_since
         if await self._reads(min(known_since, through)):
             return True
+
+        # The adjudicator has ruled out the events after `known_since`, so the next search starts after both.
         self._after = max(self._after, through)
         return False
 
@@ -147,6 +161,7 @@ class _Search:
         return TransactionStatus.ABORTED if self.is_complete else TransactionStatus.UNKNOWN
 
     async def _reads(self, through: int) -> bool:
+        """Check whether the event log has the transaction between the part already searched and `through` (µs)."""
         if self._after >= through:
             return False
         events = self._journal.events

@@ -56,6 +56,14 @@ class _Asked(NamedTuple):
     waiter: _Waiter
 
 
+class _Answered(NamedTuple):
+    """Reads that know their index, and wait until this node has applied it."""
+
+    term: int
+    raft_index: int
+    waiters: list[_Waiter]
+
+
 class _UnconfirmedRequest(NamedTuple):
     """A ReadIndex request that waits on the leader until a majority has confirmed the leadership."""
 
@@ -103,15 +111,19 @@ class ReadBarriers:
         self._is_catching_up = is_catching_up
         self._wake = wake
         self._timeout = timeout_seconds
+
+        # A read passes through `_collecting` (no request yet), `_asked` (no response yet) and `_waiting` (not applied).
         self._collecting: list[_Waiter] = []
-        self._for_clients = False
+        self._for_clients = False  # Whether the leader should send this node its commit index promptly.
         self._asked: list[_Asked] = []
         self._asked_at = 0.0
         self._outstanding: set[int] = set()
         # Start at the clock, so that a response meant for an earlier process of this node cannot match a new request.
         self._number = clock.wall_us()
-        self._asks: asyncio.TimerHandle | None = None
-        self._waiting: list[tuple[int, int, list[_Waiter]]] = []  # with the term and index that they wait for
+        self._asks: asyncio.TimerHandle | None = None  # for `_ask_collected`
+        self._waiting: list[_Answered] = []
+
+        # The leader's side.
         self._unconfirmed: list[_UnconfirmedRequest] = []
 
     @property
@@ -129,12 +141,17 @@ class ReadBarriers:
             for_client: False if the caller only checks whether strong reads are possible.
             accept: Lets the barrier complete while commits are in flight.
         """
-        if index := self._leased_index():
-            if self._has_applied(term := self._consensus.raftCurrentTerm, index):
+        # With a lease of either kind, this node knows the index without asking.
+        index = self._leased_index()
+        if index:
+            term = self._consensus.raftCurrentTerm
+            if self._has_applied(term, index):
                 callback(None)
             else:
                 self._wait_for(term, index, [self._waiter(callback, accept)])
             return
+
+        # The read cannot join a request that has already left, whose answer may miss a commit acknowledged since.
         if len(self._collecting) >= WAITERS_MAX:
             callback(Verdict(Outcome.OVERLOADED, reason=f"{WAITERS_MAX} reads are waiting for the leader"))
             return
@@ -146,14 +163,18 @@ class ReadBarriers:
 
     def on_response(self, answer: ReadAnswer) -> None:
         """Handle the leader's response to a ReadIndex request."""
+        # Earlier requests are no longer awaited, because this response, or its retry, covers their reads.
         number = answer.number
         self._outstanding = {each for each in self._outstanding if each > number}
         if answer.refused:
             return  # the next timer tick retries, possibly with another leader
+
         # A late response is still valid for the reads that were requested up to its number.
         known = [asked.waiter for asked in self._asked if asked.number <= number]
         self._asked = [asked for asked in self._asked if asked.number > number]
         self._wait_for(answer.term, answer.index, known)
+
+        # Reads may have been held back by `OUTSTANDING_MAX`.
         if self._collecting:
             self._ask_when_due()
         elif not self._asked:
@@ -163,51 +184,70 @@ class ReadBarriers:
         """Release the reads whose index has now been applied."""
         if not self._waiting:
             return
+
+        # `_wait_for` puts back those that must wait longer.
         waiting, self._waiting = self._waiting, []
-        for each in waiting:
-            self._wait_for(*each)
+        for term, index, waiters in waiting:
+            self._wait_for(term, index, waiters)
 
     def on_timer(self) -> None:
         """Reject the reads that have timed out, and resend requests that got no response."""
         if not self.busy:
             return
         now = self._loop.time()
-        leader = self._consensus.leader_name or "not known"
-        refused = Verdict(Outcome.NOT_LEADER, reason=f"strong reads cannot be confirmed (the leader is {leader})")
+        self._expire_reads(now)
+
+        for question in self._unconfirmed:
+            if question.deadline <= now:
+                question.answer(0, "the leader could not confirm its leadership with a quorum")
+        self._unconfirmed = [question for question in self._unconfirmed if question.deadline > now]
+
+        # Requests can be refused or lost. A quarter of the timeout, plus a round trip between regions, leaves time for
+        # several attempts. They go to the leader, because a holder may be what has failed.
+        is_late = now - self._asked_at > self._timeout / 4 + self._consensus.timing.extension / ROUND_TRIPS
+        if (self._collecting or self._asked) and (not self._outstanding or is_late):
+            self._outstanding.clear()  # assume that they were lost
+            self._ask(of_leader=True)
+        self.check()
+
+    def _expire_reads(self, now: float) -> None:
+        """Reject this node's reads whose deadline has passed, later if the node is only busy and not cut off."""
         consensus = self._consensus
+        leader = consensus.leader_name or "not known"
+        refused = Verdict(Outcome.NOT_LEADER, reason=f"strong reads cannot be confirmed (the leader is {leader})")
+
         # A leader without a quorum steps down, and a leader that has been silent for so long would have been replaced.
         is_following = (
             consensus.leader_name and consensus.silence_seconds < self._timeout + consensus.timing.election_max
         )
         is_busy = (consensus.is_leader or is_following) and not self._is_catching_up()
+
+        # Reads that wait for an index. Those with a deadline up to `due` have expired.
         due = now - BUSY_ANSWER_SECONDS if is_busy else now
         self._collecting = self._expire(self._collecting, due, refused)
         if self._asked:
             self._expire([asked.waiter for asked in self._asked], due, refused)
             self._asked = [asked for asked in self._asked if asked.waiter.deadline > due]
+
+        # Reads that wait for entries, which can take long behind a large transaction.
         if is_busy:
             due = now - BUSY_APPLY_SECONDS
         elif consensus.holders or consensus.announced:
             # When a holder fails, the entries that it lacks are applied only after its lease has expired.
             due = now - consensus.timing.election_max
-        self._waiting = [
-            (term, index, left) for term, index, each in self._waiting if (left := self._expire(each, due, refused))
-        ]
-        for question in self._unconfirmed:
-            if question.deadline <= now:
-                question.answer(0, "the leader could not confirm its leadership with a quorum")
-        self._unconfirmed = [question for question in self._unconfirmed if question.deadline > now]
-        is_late = now - self._asked_at > self._timeout / 4 + consensus.timing.extension / ROUND_TRIPS
-        if (self._collecting or self._asked) and (not self._outstanding or is_late):
-            self._outstanding.clear()  # assume that they were lost
-            self._ask(of_leader=True)
-        self.check()
+        waiting, self._waiting = self._waiting, []
+        for term, index, waiters in waiting:
+            remaining = self._expire(waiters, due, refused)
+            if remaining:
+                self._waiting.append(_Answered(term, index, remaining))
 
     def stop(self, reason: str) -> None:
         """Reject all waiting reads with `reason`."""
         if self._asks is not None:
             self._asks.cancel()
             self._asks = None
+
+        # The peers' unconfirmed requests are just dropped. Their senders repeat them.
         refused = Verdict(Outcome.NOT_LEADER, reason=reason)
         waiters = (
             self._collecting
@@ -233,52 +273,67 @@ class ReadBarriers:
             self._asks = self._loop.call_later(wait, self._ask_collected)
 
     def _ask_collected(self) -> None:
+        """Send the request that `_ask_when_due` has delayed, unless a retry has taken its reads meanwhile."""
         self._asks = None
         if self._collecting and len(self._outstanding) < OUTSTANDING_MAX:
             self._ask()
 
     def _ask(self, *, of_leader: bool = False) -> None:
+        """Send a request for all collected reads: to a holder in this region if possible, and else to the leader."""
         self._number += 1
         self._asked_at = self._loop.time()
         consensus = self._consensus
         number = self._number
-        # The request of a read that is still waiting may have gone to a holder that has failed.
+
+        # The request of a read that has used a quarter of its time may have gone to a holder that has failed.
         is_slow = self._asked and self._asked[0].waiter.deadline - self._asked_at < 0.75 * self._timeout_seconds
-        name = (None if of_leader or is_slow else self._nearby_holder()) or consensus.leader_name
+        holder = None if of_leader or is_slow else self._nearby_holder()
+        name = holder or consensus.leader_name
+
+        # A leader without its lease answers its own request, once a majority has confirmed it. If no request can be
+        # sent, the reads stay collected, and the timer tries again.
         if consensus.is_leader:
             self._confirm_leadership(lambda index, refused: self.on_response(self._answer(number, index, refused)))
         elif name is None or not self._post(name, ReadRequest(number, self._for_clients)):
             return
+
         self._outstanding.add(number)
         self._asked += [_Asked(number, waiter) for waiter in self._collecting]
         self._collecting = []
 
     def _wait_for(self, term: int, index: int, waiters: list[_Waiter]) -> None:
+        """Release reads that must see the entry (term, index), or keep them until `progressed` finds it applied."""
         if self._has_applied(term, index):
             self._release(waiters)
             return
-        if any(waiter.accept for waiter in waiters) and (entry := self._in_flight(term, index)) is not None:
+
+        # A reader with `accept` can start now, and wait only if it meets a key that an unapplied entry writes.
+        entry = self._in_flight(term, index) if any(waiter.accept for waiter in waiters) else None
+        if entry is not None:
             for waiter in waiters:
                 if waiter.accept is not None:
                     waiter.accept(entry)
                     self._loop.call_soon(waiter.callback, None)
             waiters = [waiter for waiter in waiters if waiter.accept is None]
         if waiters:
-            self._waiting.append((term, index, waiters))
+            self._waiting.append(_Answered(term, index, waiters))
 
     def _release(self, waiters: list[_Waiter]) -> None:
+        """Let reads proceed, in callbacks of their own, so that no statement runs inside the applier."""
         for waiter in waiters:
             self._loop.call_soon(waiter.callback, None)
 
     @property
     def _timeout_seconds(self) -> float:
+        """Return how long a read may wait, which is longer between distant regions."""
         return self._timeout + 2 * self._consensus.timing.extension
 
     def _waiter(self, callback: ReadCallback, accept: Accept | None) -> _Waiter:
         return _Waiter(self._loop.time() + self._timeout_seconds, callback, accept)
 
     def _expire(self, waiters: list[_Waiter], now: float, refused: Verdict) -> list[_Waiter]:
-        if not waiters or waiters[0].deadline > now and len(waiters) == 1:
+        """Reject the waiters whose deadline is at or before `now`, and return the others."""
+        if not waiters or (len(waiters) == 1 and waiters[0].deadline > now):  # The usual cases need no new list.
             return waiters
         for waiter in waiters:
             if waiter.deadline <= now:
@@ -293,7 +348,9 @@ class ReadBarriers:
         def answer(index: int, refused: str) -> None:
             self._post(name, self._answer(request.number, index, refused))
 
-        if index := self._leased_index():
+        # A lease, also a follower's read lease, allows an immediate answer. Only a leader can do without one.
+        index = self._leased_index()
+        if index:
             answer(index, "")
         elif not self._consensus.is_leader:
             answer(0, "this node is not the leader")
@@ -311,12 +368,15 @@ class ReadBarriers:
             self.progressed()  # An entry can arrive after the response that names it.
         if not self._unconfirmed:
             return
+
         questions = self._unconfirmed
         if not self._consensus.is_leader:
             self._unconfirmed = []
             for question in questions:
                 question.answer(0, "this node is no longer the leader")
         elif self._consensus.has_committed_in_term:
+            # A majority has acknowledged a heartbeat sent at `confirmed`, so no other leader existed when the requests
+            # up to that time arrived.
             confirmed = self._consensus.confirmed_since()
             self._unconfirmed = [question for question in questions if question.asked > confirmed]
             target = self._consensus.read_index
@@ -328,6 +388,8 @@ class ReadBarriers:
         return ReadAnswer(number, index, refused, self._consensus.raftCurrentTerm)
 
     def _confirm_leadership(self, answer: Callable[[int, str], None]) -> None:
+        """Send heartbeats now, and keep the request until `check` finds that a majority has acknowledged them."""
+        assert self._consensus.is_leader
         deadline = self._loop.time() + self._timeout_seconds
         self._unconfirmed.append(_UnconfirmedRequest(self._clock.monotonic(), deadline, answer))
         self._consensus.replication.send_heartbeats()

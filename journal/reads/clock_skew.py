@@ -116,7 +116,7 @@ class ClockSkewMonitor:
         self._asked: dict[str, _Asked] = {}
         self._samples: dict[str, _Sample] = {}
         self._offsets: dict[str, ClockOffset] = {}
-        self._basis_us = read_offset(clock)[0]
+        self._basis_us = read_offset(clock)[0]  # The wall clock minus the monotonic clock, at the last `judge`.
         self._trusted = False
         self._distrusted = False
         self._agrees_since: float | None = None
@@ -172,11 +172,16 @@ class ClockSkewMonitor:
         """Ask each peer for its time, at most once a second, and reevaluate whether this node's clock is trusted."""
         now = self._clock.monotonic()
         peers = self._peers()
+
+        # The clock of a removed member is no longer evidence.
         for name in [*self._samples, *self._asked]:
             if name not in peers:
                 self._samples.pop(name, None)
                 self._asked.pop(name, None)
                 self._round_trips.pop(name, None)
+
+        # A probe stays recorded after its reply, so that it also limits the rate. One that cannot be sent is tried
+        # again at the next tick.
         for name in peers:
             asked = self._asked.get(name)
             if asked is None or now - asked.monotonic >= PROBE_SECONDS:
@@ -206,18 +211,22 @@ class ClockSkewMonitor:
         if asked is None or asked.number != answer.number:
             return  # a newer probe has already been sent
         self._round_trips.setdefault(name, deque(maxlen=_ROUND_TRIPS_COUNT)).append(now - asked.monotonic)
+
+        # The peer has read its clock at some time during the round trip. Assuming the middle errs by at most half of
+        # it.
         middle_us = (asked.monotonic + now) / 2 * 1e6
         bound_us = None if answer.error_us == _UNKNOWN else answer.error_us
         lead_us = answer.trusted_us - answer.wall_us if answer.trusted_us else None
         sample = _Sample(answer.wall_us - middle_us, (now - asked.monotonic) / 2 * 1e6, now, bound_us, lead_us)
+
+        # A slow reply is less accurate than an older, faster one. That one stays, unless the peer's clock has been
+        # stepped since, or it would expire before it is replaced.
         kept = self._samples.get(name)
         if kept is not None and kept.bound_us == bound_us:
             apart_us = abs(sample.difference_us - kept.difference_us)
-            if (
-                apart_us <= sample.half_round_trip_us + kept.error_us(now) + ALLOWANCE_US
-                and kept.error_us(now) < sample.half_round_trip_us
-                and now - kept.taken < FRESH_SECONDS / 2
-            ):
+            is_consistent = apart_us <= sample.half_round_trip_us + kept.error_us(now) + ALLOWANCE_US
+            is_more_accurate = kept.error_us(now) < sample.half_round_trip_us
+            if is_consistent and is_more_accurate and now - kept.taken < FRESH_SECONDS / 2:
                 self._samples[name] = kept._replace(trusted_lead_us=lead_us)
                 return
         self._samples[name] = sample
@@ -234,12 +243,16 @@ class ClockSkewMonitor:
             for name, sample in self._samples.items()
             if now - sample.taken <= FRESH_SECONDS
         }
+
+        # A comparison gives None if either clock has no error bound, and then counts for neither side.
         agree = [name for name, each in self._offsets.items() if each.agrees]
         others = [name for name, each in self._offsets.items() if each.agrees is False]
-        if own_us is None:
+        if own_us is None:  # This clock makes no claim that could be right or wrong.
             self._trusted = self._distrusted = False
             self._agrees_since = None
         elif not self._peers() or (agree and len(agree) + 1 > len(others)):
+            # The majority, with this clock, agrees. One that was wrong must agree for a while, so that trust does not
+            # flap.
             if self._agrees_since is None:
                 self._agrees_since = now
             if not self._distrusted or now - self._agrees_since >= RECOVERY_SECONDS:
@@ -249,6 +262,7 @@ class ClockSkewMonitor:
                     )
                 self._trusted, self._distrusted = True, False
         else:
+            # Having no evidence ends the trust too. Only a clock that disagrees is a reason to alarm the operator.
             self._trusted = False
             self._agrees_since = None
             if others and not self._distrusted:
@@ -260,6 +274,7 @@ class ClockSkewMonitor:
                 )
 
     def _compare(self, sample: _Sample, now: float, own_us: int | None) -> ClockOffset:
+        """Return a peer's offset from this node's wall clock as it is now, given this clock's error bound `own_us`."""
         offset_us = sample.difference_us - self._basis_us
         error_us = sample.error_us(now)
         agrees = None

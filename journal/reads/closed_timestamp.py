@@ -32,22 +32,28 @@ class ClosedTimestamp:
 
     def __init__(self, applied: Callable[[], int]) -> None:
         self._applied = applied
-        self._promises: deque[tuple[int, int]] = deque()
+        self._promises: deque[tuple[int, int]] = deque()  # (index, timestamp), with increasing timestamps
         self.closed_us = 0
 
     def promised(self, index: int, closed_us: int) -> None:
         """Record the leader's promise that no event after Raft entry `index` has a commit timestamp <= `closed_us`."""
         if closed_us <= self.closed_us:
             return
+
+        # A promise for an applied entry holds now. Pending ones are dropped, which at worst delays the next advance.
         promises = self._promises
         if index <= self._applied():
             self.closed_us = closed_us
             promises.clear()
             return
-        if promises and promises[-1][1] >= closed_us:
-            return
-        if promises and promises[-1][0] == index:
-            promises.pop()
+
+        # Otherwise it waits for its entry. Heartbeats repeat an index, and only the latest promise for it is kept.
+        if promises:
+            last_index, last_closed_us = promises[-1]
+            if last_closed_us >= closed_us:
+                return
+            if last_index == index:
+                promises.pop()
         promises.append((index, closed_us))
         if len(promises) > PROMISES_MAX:
             # Drop every second promise. The closed timestamp then advances in larger steps.
@@ -60,4 +66,5 @@ class ClosedTimestamp:
             return
         applied = self._applied()
         while promises and promises[0][0] <= applied:
-            self.closed_us = max(self.closed_us, promises.popleft()[1])
+            _, closed_us = promises.popleft()
+            self.closed_us = max(self.closed_us, closed_us)

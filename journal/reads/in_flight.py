@@ -67,7 +67,7 @@ class InFlight:
     def __init__(self, loop: asyncio.AbstractEventLoop, timeout_seconds: Callable[[], float]) -> None:
         self._loop = loop
         self._timeout_seconds = timeout_seconds
-        self._keys: list[tuple[bytes, int]] = []
+        self._keys: list[tuple[bytes, int]] = []  # (key, entry number), sorted for lookups by range
         self._number = 0
         self.entries: deque[Entry] = deque()
         self.snapshot = self.waits_count = 0
@@ -75,6 +75,8 @@ class InFlight:
     def add(self, source: int, keys: Collection[bytes]) -> None:
         """Append an entry."""
         self._number += 1
+
+        # Inserting each key into the sorted list would take too long for a large entry.
         keys = keys if len(keys) <= KEYS_MAX else {key[:RELATION_BYTES] for key in keys}
         self.entries.append(Entry(self, self._number, source, keys))
         for key in keys:
@@ -85,6 +87,8 @@ class InFlight:
         entry = self.entries.popleft()
         for key in entry.keys:
             del self._keys[bisect_left(self._keys, (key, entry.number))]
+
+        # Readers may still hold the entry. They need only its snapshot from now on.
         entry.keys, entry.is_exact = (), is_exact
         entry.snapshot = self.snapshot = snapshot
         for callback, timer in entry.waiters.items():
@@ -102,22 +106,32 @@ class InFlight:
 
         An empty `high` is unbounded. A write to the whole table of `low` has a key that is no greater than `low`.
         """
+        # A tuple of one key sorts before all pairs with that key. The first slice has the writes to the whole table.
         keys, table = self._keys, low[:RELATION_BYTES]
         found = keys[bisect_left(keys, (table,)) : bisect_left(keys, (table + b"\0",))]
-        found += keys[bisect_left(keys, (low,)) : bisect_left(keys, (high,)) if high else None]
-        return found and [each for each in found if each[1] <= last.number]
+        end = bisect_left(keys, (high,)) if high else None
+        found += keys[bisect_left(keys, (low,)) : end]
+        if not found:
+            return found
+
+        # Later entries arrived after the read began, so it need not see them.
+        return [(key, number) for key, number in found if number <= last.number]
 
     def last_writer(self, low: bytes, high: bytes, last: Entry) -> Entry | None:
         """Return the latest entry up to `last` that writes in a key range, or None."""
-        if not (found := self.writes(low, high, last)):
+        found = self.writes(low, high, last)
+        if not found:
             return None
-        return self.entries[max(number for _, number in found) - self.entries[0].number]
+
+        # Entries have consecutive numbers, so a number gives the place in the queue.
+        latest_number = max(number for _, number in found)
+        return self.entries[latest_number - self.entries[0].number]
 
     def wait(self, entry: Entry, callback: ReadCallback) -> None:
         """Call `callback(None)` once the entry has finished, or with a refusal after the timeout. Never call it now."""
 
         def done(refusal: Verdict | None) -> None:
-            entry.waiters.pop(done, None)
+            entry.waiters.pop(done, None)  # After a timeout, `finish` must not answer again.
             callback(refusal)
 
         if entry.snapshot is None:

@@ -55,10 +55,11 @@ class LogCompactor:
         self._applier = applier
         self._on_log_changed = on_log_changed
         self._prepare_removal = prepare_removal
+
         self._synced_at = self._loop.time()
-        self._in_thread = core.log.file.fileno() >= 0
-        self._busy = False
-        self._checkpoint_index = 0
+        self._in_thread = core.log.file.fileno() >= 0  # A simulated file has no descriptor.
+        self._busy = False  # Whether a task of `begin` or `start_fsync` is under way.
+        self._checkpoint_index = 0  # The applied index at the last checkpoint, or 0 if a new one is needed.
         self.lock = asyncio.Lock()
         """Held while the files of either log are removed or replaced."""
 
@@ -73,6 +74,8 @@ class LogCompactor:
             return False  # a large event that is being written incrementally would have to be written in one go
         if self._log.bytes_kept > self._settings.compact_bytes:
             return True
+
+        # Entries without events count too: the checkpoint should cover them, so that damage to them is harmless.
         has_changed = self._events.dirty or self._applier.index != self._checkpoint_index
         return has_changed and self._loop.time() - self._synced_at > self._settings.event_log_sync_seconds
 
@@ -92,6 +95,7 @@ class LogCompactor:
             self._lifetime.spawn(self._synchronize())
 
     async def _synchronize(self) -> None:
+        """Fsync the event log in a thread. The lock keeps its files from being closed meanwhile."""
         try:
             async with self.lock:
                 await self._loop.run_in_executor(None, self._events.fsync)
@@ -101,12 +105,13 @@ class LogCompactor:
             self._busy = False
 
     async def _run(self) -> None:
+        """Do the work of `begin`. Nothing awaits this task, so it must stop the node itself if it fails."""
         try:
             async with self.lock:
                 await self._fsync_and_compact()
             self._on_log_changed()
         except (asyncio.CancelledError, GeneratorExit):
-            raise
+            raise  # The task is being ended, which is no failure of the node.
         except BaseException as error:
             self._lifetime.fail(error)
 
@@ -117,20 +122,34 @@ class LogCompactor:
         self._on_log_changed()
 
     async def _fsync_and_compact(self, *, is_forced: bool = False) -> None:
+        """Make the event log durable, write a checkpoint, and compact the Raft log if it is too large or `is_forced`.
+
+        The caller holds `lock`.
+        """
+        assert self.lock.locked()
         try:
-            # Everything that the snapshot records as applied must be in the event log.
+            # Everything that the snapshot records as applied must be in the event log. A large event is written in
+            # steps, with pauses in proportion to the work, so that clients are served meanwhile.
             while self._events.large_behind:
                 began = self._loop.time()
                 self._events.write_some()
                 await asyncio.sleep(OTHERS_SHARE * (self._loop.time() - began))
             self._events.write_behind()
+
+            # All of this describes one moment. More entries are applied during the fsync, which does not cover them.
             staged_from = self._staged_from()
             state = self.snapshot()
-            compact = (is_forced or self._log.bytes_kept > self._settings.compact_bytes) and self._is_between_entries
-            await self._make_durable_in_thread(state if compact else None, self.checkpoint())
+            is_wanted = is_forced or self._log.bytes_kept > self._settings.compact_bytes
+            compacts = is_wanted and self._is_between_entries
+            await self._make_durable_in_thread(state if compacts else None, self.checkpoint())
             self._synced_at, self._checkpoint_index = self._loop.time(), state.raft_index
-            if compact and self._lifetime.running:
-                self._log.compact(self._compaction_index(state.raft_index, staged_from, for_peers=not is_forced))
+
+            # Entries may go only now that a durable snapshot says that a restart does not need them.
+            if compacts and self._lifetime.running:
+                kept_from = self._compaction_index(state.raft_index, staged_from, for_peers=not is_forced)
+                assert kept_from <= state.raft_index, "compaction would pass the snapshot"
+                assert not state.staged_from or kept_from < state.staged_from, "compaction would drop a fragment"
+                self._log.compact(kept_from)
         finally:
             self._busy = False
 
@@ -141,12 +160,18 @@ class LogCompactor:
 
     def checkpoint(self) -> Checkpoint | None:
         """Return what the next fsync of the event log makes durable, or None. No events may be queued."""
-        point = self._log.point_after(self._applier.index) if self._is_between_entries else None
-        return Checkpoint(self.snapshot(), point, self._events.beginning) if point is not None else None
+        if not self._is_between_entries:
+            return None
+        point = self._log.point_after(self._applier.index)
+        if point is None:  # Nothing has been applied yet, or the Raft log begins after the applied entry.
+            return None
+        return Checkpoint(self.snapshot(), point, self._events.beginning)
 
     @property
     def removable_through(self) -> int:
         """Return the commit timestamp (µs) up to which the journal no longer needs events."""
+        # Verdicts depend on the events of the conflict window, except those up to a floor (PROOFS.md, "Removed
+        # events").
         return max(self._events.commit_ts - self.kept_us, self._machine.adjudicator.floor)
 
     @property
@@ -166,6 +191,7 @@ class LogCompactor:
         """
         self._require_removable(beginning)
         await self._prepare_removal(beginning.commit_ts)
+
         async with self.lock:
             self._events.write_behind()
             await self._make_durable_in_thread(None, self.checkpoint())
@@ -176,18 +202,22 @@ class LogCompactor:
         """Like `remove_events`, for a point within a segment. Also raises OSError if that cannot be copied."""
         self._require_removable(cut.point)
         await self._prepare_removal(cut.point.commit_ts)
+
         async with self.lock:
             self._events.write_behind()  # the floor that allows the cut must be durable
             copy = self._events.begin_cut(cut)
             await self._make_durable_in_thread(None, self.checkpoint())
+
+            # The rest of the segment is copied to a new file, which replaces the old one only when it is complete.
             if self._in_thread:
                 await self._loop.run_in_executor(None, copy)
             else:
                 copy()
             self._events.end_cut(cut)
-            self._checkpoint_index = 0
+            self._checkpoint_index = 0  # the checkpoint names the former beginning
 
     def _require_removable(self, beginning: RetentionPoint) -> None:
+        """Raise ValueError if a verdict may still depend on an event before `beginning`."""
         if beginning.commit_ts > self.removable_through:
             raise ValueError(
                 f"events up to {beginning.commit_ts} are needed; only those up to {self.removable_through} can be "
@@ -197,21 +227,24 @@ class LogCompactor:
     def snapshot(self) -> Snapshot:
         """Return a Raft snapshot of the currently applied state."""
         index = self._applier.index
-        return self._events.snapshot(index, self._membership.at(index), self._machine.staging.oldest_index() or 0)
+        staged_from = self._machine.staging.oldest_index() or 0
+        return self._events.snapshot(index, self._membership.at(index), staged_from)
 
     async def make_durable(self, index: int, configuration: Configuration) -> None:
         """Fsync the event log, then write a snapshot recording that it covers all Raft entries up to `index`."""
         await self._make_durable_in_thread(self._events.snapshot(index, configuration))
 
     async def _make_durable_in_thread(self, state: Snapshot | None, checkpoint: Checkpoint | None = None) -> None:
+        """Call `_make_durable` without blocking the event loop, or inline on a simulated disk."""
         if self._in_thread:
             await self._loop.run_in_executor(None, self._make_durable, state, checkpoint)
         else:
             self._make_durable(state, checkpoint)
 
     def _make_durable(self, state: Snapshot | None, checkpoint: Checkpoint | None) -> None:
+        """Fsync the event log, and only then write the snapshot and the checkpoint, which say that it is durable."""
         self._events.fsync()
-        self._log.prepare()
+        self._log.prepare()  # Preallocating the next Raft segment here spares a commit that wait.
         if state is not None:
             save_snapshot(self._disk, self._settings.directory, state)
         if checkpoint is not None:
@@ -224,6 +257,9 @@ class LogCompactor:
         """
         staging = self._machine.staging
         replay_from = staging.replay_index() or 0
+
+        # A member that catches up must resume before `replay_from`. That is impossible anyway if the log no longer has
+        # the entry before it, and then only this node's own undecided fragments count.
         if replay_from > self._log.first_index and self._log.bytes_kept < self._settings.staged_bytes_max:
             return replay_from
         return staging.oldest_index()
@@ -237,6 +273,8 @@ class LogCompactor:
         needed = [applied]
         if staged_from is not None:
             needed.append(staged_from - 1)
+
+        # A lagging follower would otherwise need a feed. The limit keeps one that is gone from filling the disk.
         if for_peers and self._consensus.is_leader and self._log.bytes_kept < self._settings.lagging_bytes_max:
             matched = self._consensus.lowest_match()
             if matched is not None:

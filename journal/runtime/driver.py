@@ -38,7 +38,9 @@ from journal.settings import ReplicaSettings
 _AVERAGED_COUNT = 8
 """Smoothing window of the average fsync latency, in fsyncs."""
 _RECENT_SECONDS = 2.0
+"""How long the latency of the last fsync says something about the disk."""
 _RECHECK_SECONDS = 0.001
+"""How soon a batch that waits is looked at again if nothing else happens."""
 _ALONE_SECONDS = 0.25
 """Timer interval on a single-member cluster, which has no heartbeats or elections to miss."""
 
@@ -62,6 +64,7 @@ class Driver:
         self._loop = lifetime.loop
         self._settings = settings
         self._monotonic = monotonic
+
         self._is_scheduled = False
         self._woken = False
         """Whether `wake` was called while an fsync was in flight."""
@@ -112,6 +115,7 @@ class Driver:
 
     async def close(self) -> None:
         """Wait for any fsync in flight, then close the synchronizer."""
+        # The kernel or a thread is still using the log's file, which the caller will close next.
         if self.is_synchronizing:
             self._synchronization_ended = self._loop.create_future()
             await self._synchronization_ended
@@ -142,30 +146,41 @@ class Driver:
         """Run the periodic work (elections, heartbeats, timeouts, log compaction) and reschedule the timer."""
         if not self._lifetime.running:
             return
+
+        # Raft notices its timeouts only in a tick. An idle member applies entries only here, and may fail doing so.
         self.wake()
         if self._applier.is_idle():
             self._apply_in_time()
             if not self._lifetime.running:
                 return
+
+        # Nothing may wait forever for a leader that is gone: membership changes, proposals and reads all expire.
         horizon = self._proposer.horizon(self._members.tick_seconds)
         self._members.on_timer()
         self._queue.on_timer(horizon)
         self._reads.clock_watch.on_timer()
         self._timekeeper.judge()
         self._reads.barriers.on_timer()
+
+        # Forwarding, read leases and leadership transfers all need a peer.
         is_alone = self._membership.is_alone
         if not is_alone:
             self._forwarder.expire(horizon)
             self._reads.leases.renew()
             self._reads.leases.compare_regions(self._applier.in_flight.waits_count)
             self._transfer.on_timer(self._reads.leases.quieter)
+
         if self._keeper.due:
             self._keeper.begin()
         self._repair.on_timer()
-        rarely = is_alone and self._lifetime.ready.done()
-        self._timer = self._loop.call_later(_ALONE_SECONDS if rarely else self._members.tick_seconds, self.on_timer)
+
+        # A single member needs fast ticks only to elect itself during its start.
+        ticks_rarely = is_alone and self._lifetime.ready.done()
+        interval_seconds = _ALONE_SECONDS if ticks_rarely else self._members.tick_seconds
+        self._timer = self._loop.call_later(interval_seconds, self.on_timer)
 
     def _apply_in_time(self) -> None:
+        """Apply the entries that an idle member has deferred until this timer tick. A failure stops the node."""
         try:
             self._applier.apply()
         except BaseException as error:
@@ -175,6 +190,7 @@ class Driver:
 
     def run_iteration(self) -> None:
         """Run one iteration: deliver messages, tick Raft, flush and fsync the log, and apply entries."""
+        # No tick may run during an fsync. `_synchronized` starts the next iteration instead.
         self._is_scheduled = False
         if self.is_synchronizing:
             self._woken = True
@@ -182,12 +198,16 @@ class Driver:
         if not self._lifetime.running:
             return
         self._woken = False
+
+        # Group commit may hold the next batch back. If that batch is the only work, the whole iteration is saved.
         queue, applier = self._queue, self._applier
         queue.waits_for = Wait.NO
         if queue.group_commit is not None and queue.waiting and self._only_gathers(queue.group_commit):
             self._schedule_batch_recheck()
             return
         try:
+            # Messages come before the tick, so that it counts the newest acknowledgments. Each may change the
+            # configuration.
             transport, log = self._transport, self._log
             if transport.waiting:
                 transport.deliver(self._members.on_log_changed)
@@ -198,6 +218,9 @@ class Driver:
                 if self.is_synchronizing:
                     self._tick_is_due = self._woken = True  # the iteration resumes after the fsync
                     return
+
+            # The tick advances the commit index and, on a leader, takes batches from the queue. Commit notifications,
+            # strong reads and a leadership transfer all depend on what it has found.
             self._tick_is_due = False
             self._consensus.tick()
             if not self._membership.is_alone:
@@ -206,6 +229,9 @@ class Driver:
                 if self._transfer.holding:
                     self._reads.leases.recall()
                     self._transfer.step()
+
+            # The messages of this tick wait for the fsync of what they report. With nothing to write, they can go now.
+            # Applying comes last, so that it overlaps with the fsync.
             is_idle = applier.is_idle()
             if log.dirty:
                 self._write(may_block=is_idle)
@@ -216,8 +242,13 @@ class Driver:
         except BaseException as error:
             self._lifetime.fail(error)
             return
+
+        # Ordering or applying may have made room for the next fragment of a large transaction.
         if queue.capacity_waiters and not queue.fragments_wait:
             queue.wake_capacity_waiter()
+
+        # A leader may have work left, because an iteration orders a limited number of bytes. If an fsync is in flight,
+        # its end starts the next iteration. Otherwise nothing would.
         may_order = queue.waiting and not self._transfer.holding
         if not self.is_synchronizing and (may_order or transport.waiting) and self._leads():
             if queue.waits_for and not transport.waiting:
@@ -236,6 +267,8 @@ class Driver:
         committed = durable if len(self._consensus.voters) < 2 else min(self._consensus.committed_index, durable)
         # Decided again in every iteration, so that no batch is held back indefinitely.
         queue.waits_for = group_commit.waits(len(queue.waiting), committed < self._log.last_index)
+
+        # Entries to apply and messages to deliver must not wait along with the batch.
         return bool(queue.waits_for) and applied >= committed and not self._transport.waiting
 
     def _schedule_batch_recheck(self) -> None:
@@ -266,7 +299,10 @@ class Driver:
         return not self.is_synchronizing and self._monotonic() - self._synchronizing_since > _RECENT_SECONDS
 
     def _write(self, *, may_block: bool) -> None:
-        """Flush the log and start an fsync. Queued messages are released when it completes, which may be inline."""
+        """Flush the log and start an fsync. Queued messages are released when it completes, which may be inline.
+
+        `may_block` says that no client is waiting for the event loop, so the synchronizer may fsync inline.
+        """
         self._log.flush()
         began = self._monotonic()
         if self.synchronizer.start(self._log.file, self._synchronized, may_block=may_block):
@@ -280,18 +316,24 @@ class Driver:
             self._synchronizing_since = began
 
     def _synchronized(self, error: OSError | None) -> None:
+        """Handle the end of a background fsync: release the messages that waited for it, and continue the loop."""
         self.is_synchronizing = False
         took = self._monotonic() - self._synchronizing_since
         self.synchronizations.observe(took)
         self._usual_seconds += (took - self._usual_seconds) / _AVERAGED_COUNT
+
+        # The replica has stopped meanwhile, and `close` may be waiting for the file.
         if not self._lifetime.running:
             if self._synchronization_ended is not None:
                 self._synchronization_ended.set_result(None)
             return
+
+        # The kernel may have dropped the unwritten pages, so a second fsync could succeed without storing them.
         if error is not None:
             reason = f"Raft log: cannot fsync {self._log.path}, so its contents are unknown: {error}"
             self._lifetime.fail(NodeFatal(reason))
             return
+
         try:
             self._release()
             queue = self._queue
@@ -309,6 +351,8 @@ class Driver:
         """Mark the written entries as durable and send the messages that depend on them."""
         queue = self._queue
         self._log.mark_durable()
+
+        # A transaction is committing from when it is queued until it is applied. Their number sets the batch size.
         if queue.group_commit is not None:
             committing = len(queue.waiting)
             for each in queue.ordered.values():

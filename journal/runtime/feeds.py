@@ -83,7 +83,7 @@ class Feeds:
         self._applier = applier
         self._members = members
         self._proposer = proposer
-        self._stalled_since: dict[tuple[int, int], float] = {}
+        self._stalled_since: dict[tuple[int, int], float] = {}  # by (transaction id, number of fragments)
         self._keeper = keeper
         self._joins = False
         self._task: asyncio.Task[None] | None = None
@@ -110,31 +110,40 @@ class Feeds:
         applied = self._applier.index
         if self._applier.is_suspended or not applied:
             raise NotReady("this member is still catching up")
+
+        # Fragments exist only in the Raft log, so the receiver must resume before all that it will need.
         replay_from = self._machine.staging.replay_index()
         if replay_from is not None and replay_from <= self._log.first_index:
             self._abandon_stalled()
             raise NotReady("large transactions are in progress, and the Raft log no longer has their beginning")
         index = applied if replay_from is None else min(applied, replay_from - 1)
+
         configuration = self._membership.at(index)
         # An entry of the current leader's term comes after everything committed in earlier terms.
         is_newest = (
             self._consensus.leader_name is not None and self._log.term_of(applied) == self._consensus.raftCurrentTerm
         )
+
+        # Large transactions hold the cut before a membership change, which may be the one that the receiver waits for.
         if configuration != self._membership.at(applied):
             is_newest = False
             self._abandon_stalled()
-        return FeedCut(index, self._log.term_of(index), 0, configuration, is_newest)
+        position = 0  # The server fills it in when it has sent the records.
+        return FeedCut(index, self._log.term_of(index), position, configuration, is_newest)
 
     def _abandon_stalled(self) -> None:
         """Abandon the large transactions that have not grown while they delayed a catch-up. Their senders may be lost.
 
         Fragments otherwise expire in log time, which stands still in an idle cluster.
         """
+        # Each new fragment gives a transaction a new key, which restarts its time. Ended transactions drop out.
         now = self._lifetime.loop.time()
         states = [(each.txid, each.fragments_count) for each in self._machine.staging.transactions()]
         self._stalled_since = {state: self._stalled_since.get(state, now) for state in states}
+
+        stalled_seconds_max = min(STALLED_SECONDS_MAX, self._settings.window_us / 1e6)
         for (txid, _), since in self._stalled_since.items():
-            if now - since > min(STALLED_SECONDS_MAX, self._settings.window_us / 1e6):
+            if now - since > stalled_seconds_max:
                 self._proposer.abandon(txid)
 
     def notify_behind(self, name: str) -> None:
@@ -152,6 +161,8 @@ class Feeds:
         applier = self._applier
         if applier.is_suspended or not self._lifetime.running or applier.is_publishing_large:
             return  # the leader will repeat its notification
+
+        # The feed continues at the end of the event log, so all applied events must be there, and no more may come.
         self.events.write_behind()
         applier.is_suspended = True
         self._joins = joins
@@ -159,12 +170,16 @@ class Feeds:
 
     def stop(self) -> None:
         """Cancel the catch-up in progress, if any."""
+        # The caller may be that task itself, which must not cancel its own cleanup.
         if self._task is not None and self._task is not asyncio.current_task():
             self._task.cancel()
 
     async def _catch_up(self) -> None:
+        """Run a catch-up to its end. Any failure stops the node, and so does a need to restart (`RestartWanted`)."""
         disk, directory = self._environment.disk, self._settings.directory
         try:
+            # The events are about to get ahead of the Raft log. Without the marker, a restart would take that for
+            # damage.
             write_mark(disk, directory, CatchUpMarker.JOINING if self._joins else CatchUpMarker.BEHIND)
             await CatchUp(FeedClient(self.endpoint), self, lambda: self._lifetime.running).run()
         except asyncio.CancelledError:
@@ -206,6 +221,7 @@ class Feeds:
                 f"{peer.name} has removed events that this member needs, and no directory is configured for a base "
                 "snapshot"
             )
+
         writer = None if self._settings.witness else BaseWriter(disk, f"{directory}/{RECEIVED_FILES_NAME}")
         try:
             async for message in stream:
@@ -213,11 +229,14 @@ class Feeds:
                     adopt_timelines(self.events, message)
                 elif isinstance(message, BasePiece) and writer is not None:
                     writer.write(message)
-                    await asyncio.sleep(0)
+                    await asyncio.sleep(0)  # taking a message that has already arrived does not yield
                 elif isinstance(message, BaseEnd):
+                    # Installing the snapshot discards this node's events, which must not take the node back.
                     position = message.beginning.next_position - 1
                     if position < self.events.position:
                         raise FeedRefused(f"{peer.name} still has the events after position {self.events.position}")
+
+                    # The marker makes the next start install the files, so it comes after they are durable.
                     if writer is not None:
                         writer.finish()
                     write_received(disk, directory, message.beginning)
@@ -230,12 +249,16 @@ class Feeds:
 
     def take_records(self, events: list[Event]) -> None:
         """Publish events received from a feed, and deliver the verdicts of proposals that this node forwarded."""
+        assert self._applier.is_suspended, "a feed and the Raft log would both publish events"
+
         # Open transactions advance their snapshots past these events unless the adjudicator predicts a conflict. A new
         # one reads them from the event log only if it is asked.
         self._machine.adjudicator = adjudicator_for(self.events, self._settings)
         self._machine.publish_from_feed(events)
-        last = events[-1]
+        last = events[-1]  # This node's own timestamps must come later, in case it leads one day.
         self._clock.observe(last.commit_ts)
+
+        # The entries of these events will never be applied here, so this is the only chance to answer their proposers.
         if self._forwarder.undecided:
             for event in events:
                 if not event.more:
@@ -255,13 +278,18 @@ class Feeds:
         Raises:
             StillVoter: This node started with an empty directory but is configured as a voter.
         """
+        # A voter that lost its disk has forgotten its votes and acknowledgments, and must not act as that voter again.
         own = cut.configuration.member(self._settings.name)
         if self._joins and own is not None and own.voter:
             raise StillVoter(
                 f"{self._settings.name} is a voting member, but its data directory was empty, so its Raft state is "
                 f"lost. Remove it from the cluster and add it again"
             )
+
+        # The order is what makes a crash safe: the events, then the snapshot, then the Raft log, and last the marker.
         await self._keeper.make_durable(cut.raft_index, cut.configuration)
+
+        # The Raft log may be replaced only while no fsync is in flight.
         installed = self._lifetime.loop.create_future()
 
         def install() -> None:
@@ -271,6 +299,9 @@ class Feeds:
         self._transport.run_before_next_tick(install)
         await installed
         remove_mark(self._environment.disk, self._settings.directory)
+
+        # The node is an ordinary member again. Reads that waited for the skipped entries can complete.
+        assert self._applier.index == cut.raft_index, "entries were applied during a catch-up"
         self._applier.is_suspended = False
         self._consensus.abstains = False
         self._applier.on_progress()
@@ -279,6 +310,9 @@ class Feeds:
     def end_if_restored(self) -> None:
         """Raise LogRestored if a Raft log that has replaced a damaged one continues the events again."""
         log, events = self._log, self.events
+
+        # Only a salvaged log has obsolete segments. After a base snapshot, the events up to `judged_through` cannot be
+        # computed from entries at all.
         if self._joins or not log.obsolete or events.position < events.beginning.judged_through:
             return
 
@@ -287,16 +321,24 @@ class Feeds:
         snapshot = load_snapshot(disk, directory)
         needed = snapshot.staged_from or snapshot.raft_index + 1
         applied = max(snapshot.raft_index, events.raft_index, 1)
-        if log.first_index < max(needed, 2) and applied < min(self._consensus.committed_index, log.durable_index):
+        has_beginning = log.first_index < max(needed, 2)  # The first entry is a placeholder, except for entry 1.
+        has_committed_end = applied < min(self._consensus.committed_index, log.durable_index)
+        if has_beginning and has_committed_end:
             remove_mark(disk, directory)
             raise LogRestored("the Raft log has all entries again, so no feed is needed")
 
     def _begin_after(self, cut: FeedCut) -> None:
+        """Make every component continue after the cut. It runs between two ticks, while no fsync is in flight."""
+        # A log that has the cut's entry keeps the later ones, which it may have acknowledged (Raft §7).
         index, log = cut.raft_index, self._log
-        if not log.first_index <= index <= log.last_index or log.term_of(index) != cut.raft_term:
+        has_entry = log.first_index <= index <= log.last_index and log.term_of(index) == cut.raft_term
+        if not has_entry:
             log.begin_after(index, cut.raft_term)
+        assert log.term_of(index) == cut.raft_term, "the Raft log does not join the events"
         log.commit_floor = index
         self._consensus.begin_after(index)
+
+        # Whatever was derived from the skipped entries is outdated: fragments, the configuration, and its timing.
         self._machine.continue_with(adjudicator_for(self.events, self._settings))
         self._membership.rebase(cut.configuration)
         self._members.identities.forget_others()  # members may have been removed and re-added meanwhile

@@ -51,11 +51,18 @@ class Histories:
         self._applier = applier
         self._reads = reads
         self._identities = identities
+
         self._reported: dict[str, History] = {}
+        """The last history of each peer that has been accepted."""
         self._applied_by = dict(core.settings.applied_by)
+        """The latest entry that each peer is known to have applied (rule 1)."""
         self._differences: dict[str, str] = {}
+        """A description for each peer that differs (rule 3)."""
         self._exposed_by = ""
+        """The peer that has shown that this member has gone back (rule 2)."""
         self._has_begun = False
+
+        # A member that cannot tell what its log has lost is as unreliable as an old image (rule 4).
         if core.log.loss is not None and not core.log.loss.is_exact:
             identities.begin_going_back()
 
@@ -69,11 +76,14 @@ class Histories:
     def own(self, peer: str) -> History:
         """Return this member's history as it is sent to `peer`."""
         identities, log, term = self._identities, self._log, self._consensus.raftCurrentTerm
-        if not self._has_begun:  # a single node never gets here
+
+        # The first hello records this start, durably, before a peer can remember it. A single node never gets here.
+        if not self._has_begun:
             self._has_begun = True
             identities.add_start(self._wall_us())
             self._lifetime.later(COMPARE_SECONDS, self._send)
             self._lifetime.soon(self._ask_if_caught_up)
+
         checksum, seen = self._checksum(log.last_index), identities.last_start_of(peer)
         events, last = self._events, self._consensus.last()
         lost = log.loss.last if log.loss is not None else _NO_ENTRY
@@ -84,9 +94,12 @@ class Histories:
         return zlib.crc32(self._log.entry(index)[0]) if index > self._log.first_index else None
 
     def _send(self) -> None:
+        """Send this member's history to the accepted peers, and schedule the next round."""
+        # A removed member is forgotten, because its name may be given to a new one.
         peers = self._transport.nodes
         self._reported = {name: each for name, each in self._reported.items() if name in peers}
         self._differences = {name: each for name, each in self._differences.items() if name in peers}
+
         for name in self._reported:
             self._transport.post(name, self.own(name))
         self._lifetime.later(COMPARE_SECONDS, self._send)
@@ -99,6 +112,7 @@ class Histories:
         Raises:
             OSError: This member's disk has failed, so the peer must not be accepted.
         """
+        # The comparison reads both logs. If that fails, the node stops, and the connection must not go on meanwhile.
         try:
             found = self._find_difference(theirs)
         except NodeFatal as error:
@@ -108,10 +122,15 @@ class Histories:
             difference = f"{self._name} and {name} have committed different transactions: {found}"
             self._record(name, difference)
             return difference
+
+        # Rule 2. A strong read that succeeds later shows that this member has caught up.
         if self._identities.compare_starts(name, theirs.starts, theirs.seen):
             logger.warning("%s has seen a later state of this data directory: not voting until it has caught up", name)
             self._exposed_by = name
             self._lifetime.soon(self._ask_if_caught_up)
+
+        # Rule 1. What a differing peer has applied belongs to another history, and does not count. A leader that lacks
+        # an applied entry was elected by members that had forgotten it, and would overwrite it.
         self._reported[name] = theirs
         if name not in self._differences:
             self._applied_by[name] = max(theirs.applied, self._applied_by.get(name, _NO_ENTRY))
@@ -127,19 +146,35 @@ class Histories:
             self._differences.pop(name, None)
 
     def _find_difference(self, theirs: History) -> str:
-        """Check what this member can check. If the peer is ahead, it checks the rest."""
+        """Return how a peer's history differs from this member's, or "".
+
+        It checks only what this member can check. If the peer is ahead, the peer checks the rest.
+        """
         log = self._log
+
+        # Equal positions have equal hashes. `contains` gives None if this log does not have the peer's position.
         with suppress(DamagedHistory):  # the members compare again every few seconds, and so after the repair
             if self._events.contains(theirs.end) is False:
                 return f"their hashes differ at position {theirs.end.position}"
+
+        # The hash at the peer's position has been removed. That leaves commit timestamps: the peer's last one must be
+        # among those of the removed events. A member that has run from an old image cannot rely on that.
         if theirs.end.position < self._events.first_position - 1:
             if self._identities.has_forgotten(theirs.seen) or self._pauses.excludes(theirs.commit_ts):
                 return _TOO_OLD
             if theirs.commit_ts > self._events.retained_after:
                 return f"their commit timestamps differ at position {theirs.end.position}"
-        (term, index), (own_term, own_index) = theirs.applied, self.applied
-        if 0 < index <= own_index and (log.term_of(index) != term if index >= log.first_index else term > own_term):
-            return f"Raft entry {index} has two terms"
+
+        # An applied entry is committed, so it has one term. If it has been compacted here, its term at least cannot
+        # exceed that of a later entry.
+        term, index = theirs.applied
+        own_term, own_index = self.applied
+        if 0 < index <= own_index:
+            has_two_terms = log.term_of(index) != term if index >= log.first_index else term > own_term
+            if has_two_terms:
+                return f"Raft entry {index} has two terms"
+
+        # An index and a term name one entry, unless forgotten votes have given that term two leaders.
         term, index = theirs.last
         is_shared = log.first_index < index <= log.last_index and log.term_of(index) == term
         if is_shared and theirs.last_checksum not in (None, self._checksum(index)):
@@ -148,6 +183,7 @@ class Histories:
 
     async def prepare_removal(self, through_ts: int) -> None:
         """Remember the pauses among the events up to `through_ts` (µs) that some peer is not known to have."""
+        # A peer that has not reported, or that differs, may have none of the events.
         reached = {name: each.commit_ts for name, each in self._reported.items() if name not in self._differences}
         shared_ts = min((reached.get(peer.name, 0) for peer in self._transport.peers), default=through_ts)
         try:
@@ -162,12 +198,14 @@ class Histories:
             self._lifetime.fail(HistoryDiffers(difference))
 
     def _record(self, name: str, difference: str) -> None:
+        """Remember that a peer differs, and stop the node if the voters that agree with it cannot form a majority."""
         if name not in self._differences:
             logger.error("%s. %s", difference, HistoryDiffers.next_step)
         self._differences[name] = difference
         self._applied_by.pop(name, None)
         if name == self._exposed_by:  # it is too late to wait for that peer's commits
             self._identities.end_going_back()
+
         voters = self._consensus.voters
         if 2 * len(voters & self._differences.keys()) >= len(voters):
             self._lifetime.soon(lambda: self._lifetime.fail(HistoryDiffers(difference)))  # the peer gets its reply
@@ -180,23 +218,33 @@ class Histories:
 
     def may_elect(self, term: int, last: EntryId) -> bool:
         """Check whether this member may vote in `term` for a candidate, possibly itself, whose log ends with `last`."""
+        # Rules 1 and 4 bind every member. The rest is the exception of rule 2.
         if self._ahead_of(last) or self._lacks_lost_entries(last):
             return False
         if not self._identities.has_gone_back:
             return True
-        # Whatever this member has acknowledged or voted for, another voter knows of it.
+
+        # Whatever this member has acknowledged or voted for, another voter knows of it. So all of them must be
+        # connected, none may have more than the candidate, and none may have reached the term.
         others = self._consensus.voters - self._differences.keys() - {self._name}
-        reported = [self._reported.get(name) if self._transport.identity_of(name) else None for name in others]
-        return all(each is not None and max(each.last, each.lost) <= last and each.term < term for each in reported)
+        for name in others:
+            theirs = self._reported.get(name)
+            if theirs is None or not self._transport.identity_of(name):
+                return False
+            if max(theirs.last, theirs.lost) > last or theirs.term >= term:
+                return False
+        return True
 
     def _lacks_lost_entries(self, last: EntryId) -> bool:
         """Check whether a log that ends with `last` is behind what this member had before its log was damaged."""
         loss = self._log.loss
-        return loss is not None and (last < loss.last or last[1] < loss.applied_index)
+        _, last_index = last
+        return loss is not None and (last < loss.last or last_index < loss.applied_index)
 
     def _ahead_of(self, last: EntryId) -> list[str]:
         """Return the members that have applied an entry which a log that ends with `last` cannot have."""
-        return [name for name, (term, index) in self._applied_by.items() if term > last[0] or index > last[1]]
+        last_term, last_index = last
+        return [name for name, (term, index) in self._applied_by.items() if term > last_term or index > last_index]
 
     @property
     def waiting_for(self) -> str:
@@ -210,6 +258,11 @@ class Histories:
         return f"the transactions that {names[0]} has applied" if names else ""
 
     def _ask_if_caught_up(self) -> None:
+        """Repeat a strong read until one succeeds, if this member's votes are restricted.
+
+        The member has then applied everything that was committed, including whatever it had forgotten or lost.
+        """
+
         def answered(refusal: Verdict | None) -> None:
             self._lifetime.soon(self._on_caught_up if refusal is None else self._ask_if_caught_up)
 
@@ -217,5 +270,6 @@ class Histories:
             self._reads.barrier(answered, for_client=False)
 
     def _on_caught_up(self) -> None:
+        """Durably lift the restrictions on this member's votes (rules 2 and 4)."""
         self._log.end_loss()
         self._identities.end_going_back()

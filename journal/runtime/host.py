@@ -47,6 +47,9 @@ class SystemFile:
         written = os.pwrite(self._descriptor, data, offset)
         if written == len(data):
             return
+
+        # A write may be short, for example when the disk is nearly full. The next one continues it, or raises the
+        # error.
         rest = memoryview(data)[written:]
         while rest:
             offset += written
@@ -58,6 +61,8 @@ class SystemFile:
         data = os.pread(self._descriptor, length, offset)
         if len(data) == length or not data:
             return data
+
+        # A short read does not prove that the file has ended. Only an empty one does.
         pieces = [data]
         have = len(data)
         while have < length:
@@ -95,6 +100,7 @@ class SystemFile:
 
     def close(self) -> None:
         """Close the file. Later reads fail with EBADF instead of reading a file that reuses the descriptor."""
+        # The descriptor is replaced first, so that it is never closed twice, even if closing fails.
         descriptor, self._descriptor = self._descriptor, _CLOSED
         if descriptor != _CLOSED:
             os.close(descriptor)
@@ -168,8 +174,8 @@ class KernelClockError:
     no bound if the kernel reports the clock as unsynchronized.
     """
 
-    _UNSYNCHRONIZED = 0x40
-    _ERROR_STATE = 5
+    _UNSYNCHRONIZED = 0x40  # STA_UNSYNC in <sys/timex.h>
+    _ERROR_STATE = 5  # TIME_ERROR
 
     def __init__(self) -> None:
         self._read = system.adjtimex
@@ -186,10 +192,11 @@ class KernelClockError:
         return self._error_us
 
     def _ask(self) -> int | None:
-        if self._read is None:
+        """Call adjtimex(2), and return its `maxerror` (µs), or None if the kernel has no bound."""
+        if self._read is None:  # The operating system has no such call.
             return None
         timex = self._timex
-        timex.modes = 0
+        timex.modes = 0  # Only read; any other mode would adjust the clock.
         state = self._read(ctypes.byref(timex))
         if state < 0 or state == self._ERROR_STATE or timex.status & self._UNSYNCHRONIZED:
             return None
@@ -207,6 +214,9 @@ def _watch(writer: asyncio.StreamWriter) -> None:
     connection = writer.get_extra_info("socket")
     if connection is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
         return
+
+    # An idle connection is probed after a second, and then every second, three times. The user timeout covers one with
+    # unacknowledged data. An option that this operating system lacks is None.
     for level, option, value in (
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
         (socket.IPPROTO_TCP, system.TCP_KEEPIDLE, 1),
@@ -245,14 +255,20 @@ class SystemNetwork:
         reader = PeerReader(loop=loop)
         protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
         name, address = split_host(host)
+
+        # The TCP connection and the TLS handshake are separate steps, so that a host that is down is given up quickly,
+        # while a busy one has time for the handshake.
         async with asyncio.timeout(CONNECT_SECONDS_MAX):  # The caller limits the TLS handshake.
             transport, _ = await loop.create_connection(lambda: asyncio.Protocol() if tls else protocol, address, port)
+
+        # The socket passes to a TLS transport as a duplicate, because closing the plain transport closes the original.
         if tls:
             if transport.is_closing():
                 raise ConnectionResetError(f"{address}:{port} has closed the connection")
             with closing(transport):
                 connected = transport.get_extra_info("socket").dup()
             transport, _ = await loop.create_connection(lambda: protocol, sock=connected, ssl=tls, server_hostname=name)
+
         writer = asyncio.StreamWriter(transport, protocol, reader, loop)
         _watch(writer)
         return reader, writer

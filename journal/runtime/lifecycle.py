@@ -51,6 +51,7 @@ class Lifetime:
 
     def spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         """Run `work` as a background task, which `ended` waits for."""
+        # The event loop holds only a weak reference to a task, so the set also keeps it alive.
         task = self.loop.create_task(work)
         self._background.add(task)
         task.add_done_callback(self._background.discard)
@@ -73,6 +74,7 @@ class Lifetime:
         self._pacer.soon(partial(self._do, work), is_first=is_first)
 
     def _do(self, work: Callable[[], None]) -> None:
+        """Run scheduled work, unless the replica has stopped since. An exception stops the node."""
         if self.running:
             try:
                 work()
@@ -85,19 +87,26 @@ class Lifetime:
             wrapped = NodeFatal(f"journal: {type(error).__name__}: {error}")
             wrapped.__cause__ = error
             error = wrapped
+
+        # Later errors are usually consequences of the first, and would hide it.
         if self.failed.done():
             return
+
+        # A planned stop must not alarm the operator.
         if isinstance(error, RestartWanted):
             logger.info("restarting the node: %s", error)
         elif isinstance(error, MemberRemoved):
             logger.info("stopping the journal: %s", error)
         else:
             logger.critical("stopping the journal: %s", error, exc_info=error)
+
+        # The replica stops running before its waiters are answered, so that their callbacks cannot start new work.
         self.failed.set_result(error)
         self.running = False
         self._on_failure(error)
 
     async def ended(self) -> None:
         """Wait for all background tasks except the calling task."""
+        # A failed replica is closed by one of these tasks, which would otherwise wait for itself.
         others = [task for task in self._background if task is not asyncio.current_task()]
         await asyncio.gather(*others, return_exceptions=True)

@@ -39,11 +39,13 @@ def timing_of(settings: ReplicaSettings, extension: float = 0.0, promised: float
     """Return the heartbeat and election timing. A single voter can only elect itself, so its timeouts are minimal."""
     if is_alone:
         return Timing(0.001, 0.004, 0.005)
-    low = settings.election_seconds_min + extension
-    high = max(
-        settings.election_seconds_max, (settings.election_seconds_min + settings.election_seconds_max) / 2 + extension
-    )
-    return Timing(settings.heartbeat_seconds, low, high, extension, promised)
+
+    # The extension raises the shortest timeout. The longest follows only as far as is needed to keep half of the
+    # configured range, from which members draw different timeouts to avoid split votes.
+    shortest_seconds = settings.election_seconds_min + extension
+    middle_seconds = (settings.election_seconds_min + settings.election_seconds_max) / 2
+    longest_seconds = max(settings.election_seconds_max, middle_seconds + extension)
+    return Timing(settings.heartbeat_seconds, shortest_seconds, longest_seconds, extension, promised)
 
 
 class Members:
@@ -89,12 +91,15 @@ class Members:
         self._consensus.retime(
             timing_of(self._settings, extension.seconds, extension.promised_seconds, is_alone=is_alone)
         )
+
+        # Timeouts are noticed only at a tick, so ticks must be shorter than the shortest of them.
         self.tick_seconds = 0.002 if is_alone else self._settings.heartbeat_seconds / 4
 
     def on_round_trip(self) -> None:
         """Adapt the election timeout after a round trip has been measured."""
         distant = filter(self._transport.is_in_other_region, self._consensus.voters)
-        if self._extension.follow(max(map(self._clock_watch.round_trip_seconds, distant), default=0.0)):
+        longest_seconds = max(map(self._clock_watch.round_trip_seconds, distant), default=0.0)
+        if self._extension.follow(longest_seconds):
             self.retime()
 
     # ---- changes ----------------------------------------------------------------------------------------------------
@@ -102,8 +107,12 @@ class Members:
     @property
     def change_refusal(self) -> str:
         """Return the reason why a membership change cannot start now, or "". On a leader, the reason is temporary."""
-        reason = self._membership.refusal() if self._lifetime.running else "this node is stopping"
-        return reason or ("another membership change is in progress" if self._change is not None else "")
+        if not self._lifetime.running:
+            return "this node is stopping"
+        reason = self._membership.refusal()
+        if not reason and self._change is not None:  # It may still be in the queue, where Raft cannot see it.
+            return "another membership change is in progress"
+        return reason
 
     def change(self, change: Change, member: Member, callback: Callback) -> None:
         """Add a learner, promote a learner that has caught up, demote a voter, or remove a member.
@@ -112,15 +121,22 @@ class Members:
         committed, NOT_LEADER with a reason if nothing was changed, or UNKNOWN if the leadership was lost in the
         meantime.
         """
+        # A voter that lags would count toward the majority without being able to acknowledge anything.
         reason = self.change_refusal
         if not reason and change is Change.PROMOTE and not self._consensus.is_caught_up(member.name):
             reason = f"{member.name} has not caught up"
+
+        # This trial rejects an impossible change at once. `changed` gives the reason as a string.
         term = self._consensus.raftCurrentTerm
         wanted = changed(self._membership.configuration, change, member, self._settings.name, (term, 0))
         if reason or isinstance(wanted, str):
             refusal = Verdict(Outcome.NOT_LEADER, reason=reason or str(wanted))
             self._lifetime.loop.call_soon(callback, refusal)
             return
+
+        # The entry must name its own index, so `entry_at` encodes it again when it is ordered. These bytes give its
+        # size.
+        assert self._change is None, "two membership changes would overlap"
         self._change = _Change(change, member, callback, term, wanted)
         self._queue.add(Waiting(encode_configuration(wanted), None, self.end_change, late=self))
         self._wake()
@@ -131,8 +147,10 @@ class Members:
         Return None if the change is no longer possible. The callback of `change` then receives the reason.
         """
         change, term = self._change, self._consensus.raftCurrentTerm
-        if change is None:
+        if change is None:  # It has been ended while it was queued.
             return None
+
+        # The checks of `change` are repeated, because an election or a lost connection may have come in between.
         name, member = self._settings.name, change.member
         directory = self._transport.identity_of(member.name)
         wanted: Configuration | str
@@ -145,6 +163,8 @@ class Members:
         if isinstance(wanted, str):
             self.end_change(Verdict(Outcome.NOT_LEADER, reason=wanted))
             return None
+
+        # `on_applied` recognizes the change by this configuration.
         change.wanted = wanted
         return encode_configuration(wanted)
 
@@ -154,6 +174,7 @@ class Members:
 
     def end_change(self, verdict: Verdict) -> None:
         """Finish the pending membership change, if any, and send `verdict` to its callback."""
+        # Clearing it first answers the change only once, and lets the callback begin the next one.
         change, self._change = self._change, None
         if change is not None:
             change.callback(verdict)
@@ -166,22 +187,34 @@ class Members:
             Postponed: It does not include this node, but a committed entry that has yet to arrive may add it.
         """
         membership = self._membership
+
+        # A node that is added again replays its own earlier removal, and must not stop for that.
         if not membership.is_member and self._log.last_index < self._consensus.leader_commit_index:
             raise Postponed
+
+        # The committed entry is the requested change, unless a new leader has put another in its place.
         if self._change is not None:
-            won = membership.at(index) == self._change.wanted
-            reason = "" if won else "the membership change was replaced by a new leader"
-            self.end_change(Verdict(Outcome.COMMITTED if won else Outcome.NOT_LEADER, reason=reason))
+            if membership.at(index) == self._change.wanted:
+                self.end_change(Verdict(Outcome.COMMITTED))
+            else:
+                reason = "the membership change was replaced by a new leader"
+                self.end_change(Verdict(Outcome.NOT_LEADER, reason=reason))
+
+        # The name of a removed member may return with another directory.
         self.identities.forget_others(but=[member.name for member in membership.at(index).members])
+
+        # The rest applies only to the newest configuration. A later one in the log may undo a removal.
         if index != membership.index:
             return
         if not membership.is_member:
             raise MemberRemoved(f"{self._settings.name} was removed from the cluster")
+
         # Keep the connection for now, so that a removed member learns of its removal from the next heartbeats.
         self._lifetime.loop.call_later(2 * self._settings.election_seconds_max, membership.disconnect_removed, index)
 
     def on_timer(self) -> None:
         """Finish a pending change with UNKNOWN if this node has lost the leadership. The change may still commit."""
+        # While the change may still be queued, the queue can give it the more useful verdict NOT_LEADER.
         if self._change is not None and not self._consensus.is_leader and not self._queue.waiting:
             self.end_change(
                 Verdict(
@@ -222,6 +255,8 @@ class Members:
         A later addition under the same name is a different member, and gives False.
         """
         member = self._membership.configuration.member(name)
+
+        # The directory is 0 if the log names none, as for a founding member.
         return member is not None and member.directory not in (0, identity) and added <= member.added
 
     def may_be_added(self, added: Added) -> bool:
@@ -235,20 +270,28 @@ class Members:
 
         A rejection alone proves nothing: the peer may be lagging, or this node may not have been added yet.
         """
+        # Only a peer that has applied more can know something new. A joining node expects to be rejected.
         if not self._lifetime.running or self._consensus.abstains or answer.index <= self._applier.index:
             return
         if name not in self._turned_away:
             logger.error("%s rejected this node as of Raft entry %d: %s", name, answer.index, answer.reason)
         self._turned_away[name] = answer
+
+        # The peer knows this name as a member with another directory, so this one must not use that member's vote.
         if answer.is_member:
             self._lifetime.fail(DirectoryLost(f"{name} rejected this node: {answer.reason}"))
             return
+
+        # Otherwise the peer does not count this node as a member. This node's log may already have the removal.
         membership, own_name = self._membership, self._settings.name
         own = membership.configuration.member(own_name) or membership.at(self._applier.index).member(own_name)
         if own is None:  # a joining node may have caught up before it is added
             return
+
         # A rejection can arrive after the entry that adds this node, from a peer that did not have that entry yet.
-        informed = [each for each in self.turned_away_by if self._turned_away[each].index >= own.added[1]]
+        _, added_index = own.added
+        informed = [each for each in self.turned_away_by if self._turned_away[each].index >= added_index]
+
         # Majorities of successive configurations overlap, so this node cannot have been added again without one of
         # these voters knowing.
         voters = self._consensus.voters

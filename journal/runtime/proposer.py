@@ -48,10 +48,10 @@ class Proposer:
         self._applier = applier
         self._wake = core.wake
         self._refusals = Refusals(self._loop, core.transport.post)
-        self._contended = core.queue.fairness.contended
-        self._silent_ticks = 0
+        self._contended = core.queue.fairness.contended  # Hot path: empty unless regions compete for rows.
+        self._silent_ticks = 0  # Timer ticks since contact with a leader was lost.
         self._is_cut_off = False
-        self.is_view_flushing: Callable[[], bool] = bool
+        self.is_view_flushing: Callable[[], bool] = bool  # `bool()` is False.
 
     def propose(self, proposal: Proposal, callback: Callback) -> None:
         """Submit a proposal. `callback(verdict)` runs later on the event loop, never from within this call.
@@ -59,6 +59,7 @@ class Proposer:
         The journal takes ownership of the proposal and its lists, which become the event. A proposal larger than one
         Raft entry is split into fragments.
         """
+        # A follower forwards what it cannot order. Every other refusal goes to the proposer.
         data = encode_proposal(proposal)
         refusal = self._refusal()
         if refusal is not None:
@@ -67,9 +68,13 @@ class Proposer:
             else:
                 self._loop.call_soon(callback, refusal)
             return
+
         if len(data) > self._settings.entry_bytes_max:
             self._lifetime.spawn(self._propose_in_fragments(proposal, callback))
             return
+
+        # A write to a row that another region competes for may be delayed. Not during a transfer, which must leave no
+        # proposal behind.
         waiting = Waiting(data, proposal, callback)
         if self._contended and not self._transfer.holding and self._queue.fairness.try_delay(waiting, proposal):
             return
@@ -97,6 +102,7 @@ class Proposer:
     # ---- forwarding to the leader -----------------------------------------------------------------------------------
 
     def _propose_elsewhere(self, data: bytes, proposal: Proposal, callback: Callback) -> None:
+        """Send a proposal to the leader. Its verdict comes from the local log, so applying must not be deferred."""
         self._applier.mark_active()
         if self._is_cut_off:
             # A connection might still accept the proposal, but this node would never learn its outcome.
@@ -108,10 +114,13 @@ class Proposer:
 
     def on_forward(self, name: str, message: Forward) -> None:
         """Queue the items that a peer has forwarded, and reject those that this node cannot order."""
+        # The sender concludes from the first entry of a later term that its proposals were never ordered. So they may
+        # be ordered only in the term for which they were sent.
         frame = message.term, message.number
         queue, refuse, refusal = self._queue, partial(self._refusals.refuse, name, frame), self._refusal()
         if message.term != self._consensus.raftCurrentTerm:
             refusal = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
+
         waiting, decided = queue.waiting, queue.fairness.decided
         count_max, bytes_max = self._settings.waiting_proposals_max, self._settings.waiting_bytes_max
         for parcel in message.parcels:
@@ -119,21 +128,30 @@ class Proposer:
             if refusal is not None:
                 self._refuse(name, frame, parcel, refusal)
                 continue
+
+            # The bytes go into the log unchanged. If they could not be decoded, every member would stop on applying
+            # them.
             try:
                 proposal = unpack(parcel.txid, parcel.is_proposal, data)
             except ValueError as error:
                 logger.error("%s forwarded an invalid proposal or entry: %s", name, error)
                 self._refuse(name, frame, parcel, Verdict(Outcome.NOT_LEADER, reason=str(error)))
                 continue
+
+            # The sender finds verdicts in its own log, so it hears only of rejections. Here a verdict only serves
+            # fairness.
             if self._contended and proposal is not None:
                 queue.fairness.forwarded(proposal)
             callback = decided if proposal else partial(self._refuse, name, frame, parcel)
             queue.add(Waiting(data, proposal, callback, name, None, refuse))
+
+            # One message can fill the queue. Hot path: this test is cheaper than `_refusal`.
             if len(waiting) >= count_max or queue.bytes_count >= bytes_max:
                 refusal = self._refusal()
         self._wake()
 
     def _refuse(self, name: str, frame: FrameId, parcel: ForwardedProposal, verdict: Verdict) -> None:
+        """Tell a peer that an item will not be ordered. Only for a proposal is the carrying message named."""
         self._refusals.refuse(name, frame if parcel.is_proposal else None, parcel.txid, verdict)
 
     def horizon(self, tick_seconds: float) -> float:
@@ -147,6 +165,8 @@ class Proposer:
         has_leader_contact = (
             consensus.is_leader or consensus.silence_seconds < settings.election_seconds_min + extension
         )
+
+        # A node that is cut off will not learn any outcome, so its clients need not wait for the usual timeout.
         self._silent_ticks = 0 if has_leader_contact else self._silent_ticks + 1
         self._is_cut_off = self._silent_ticks * tick_seconds > _ELECTIONS * (settings.election_seconds_max + extension)
         return self._loop.time() - (0.0 if self._is_cut_off else settings.unknown_after_seconds)
@@ -170,9 +190,10 @@ class Proposer:
         return large
 
     async def _propose_in_fragments(self, proposal: Proposal, callback: Callback) -> None:
+        """Commit a proposal that exceeds one Raft entry as a large transaction."""
         header = msgspec.structs.replace(proposal, writes=[], locks=[])
         large = self.begin_large(proposal.txid, proposal.snapshot)
-        await large.add(proposal.writes, proposal.locks)
+        await large.add(proposal.writes, proposal.locks)  # `commit` reports a refused fragment.
         callback(await large.commit(header))
 
     # Implementation of `journal.proposals.large_transaction.Orderer`, used by `LargeTransaction`.
@@ -193,12 +214,14 @@ class Proposer:
 
     async def enqueue_fragment(self, fragment: Fragment, refused: Callback) -> Verdict | None:
         """Wait for queue capacity, then queue one fragment. Return a verdict if it is rejected now, otherwise None."""
+        # Everything may have changed during the wait, so the other checks come after it.
         while self._lifetime.running and self._queue.fragments_wait:
             await self._queue.wait_for_capacity()
         if not self._lifetime.running or self._lifetime.draining:
             return self._refusal()
         if self._machine.staging.bytes_count > self._settings.staged_bytes_max:
             return Verdict(Outcome.OVERLOADED, reason="too many concurrent large transactions")
+
         data = encode_fragment(fragment)
         if not self._consensus.is_leader:
             self._forwarder.send_fragment(fragment, data, refused)
@@ -223,6 +246,8 @@ class Proposer:
         This keeps a long transaction from being rejected only for its age. The result is `header.snapshot` if the
         transaction already conflicts or this node cannot rule out a conflict.
         """
+        # Only fragments that this node has applied can be checked. Waiting for the others is worthwhile if the snapshot
+        # is old, and pointless once they may have been lost with their leader.
         route, deadline = self.route(), self._loop.time() + self._settings.unknown_after_seconds
         while self._loop.time() < deadline:
             if self.route() != route or not self._lacks_fragments_of_old(header):
@@ -233,11 +258,15 @@ class Proposer:
     def _lacks_fragments_of_old(self, header: Proposal) -> bool:
         """Check whether a transaction may become too old without a renewal, for which fragments are still to come."""
         staged, adjudicator = self._machine.staging.get(header.txid), self._machine.adjudicator
+
+        # Half a window leaves time for the proposal to be ordered.
         is_old = header.snapshot < max(adjudicator.commit_ts - self._settings.window_us // 2, adjudicator.floor)
-        return is_old and self._lifetime.running and (staged.fragments_count if staged else 0) < header.fragments
+        applied_count = staged.fragments_count if staged else 0
+        return is_old and self._lifetime.running and applied_count < header.fragments
 
     def abandon(self, txid: int) -> None:
         """Queue an entry, after the fragments already queued, that discards the transaction's fragments."""
+        # As a conclusion, the entry is found again by a restart, which would otherwise bring the fragments back.
         data = encode_block(self._settings.node, self._clock.now_us(), [], [txid], conclusion=True)
         if not self._consensus.is_leader:
             self._forwarder.send_entry(txid, data)

@@ -53,6 +53,8 @@ class Reads:
         self._ordered = core.queue.ordered
         self._awaited: deque[tuple[int, int]] = deque(maxlen=ENTRIES_MAX)
         """(term, index) of the latest entries that all reads wait for."""
+
+        # An entry of a later term comes after all that was committed in earlier ones, so it satisfies their reads too.
         self.barriers = ReadBarriers(
             core.lifetime.loop,
             core.environment.clock,
@@ -85,10 +87,10 @@ class Reads:
         If so, a `barrier` would complete immediately. Hot path: called for every client message that may start a
         transaction.
         """
-        self.leases.reads_count += 1
+        self.leases.reads_count += 1  # for `ReadLeases.compare_regions`
         consensus = self._consensus  # Hot path: `leased_index`, inlined
         index = consensus.read_index if consensus.may_answer() else self.leases.read_index()
-        return 0 < index <= self._applier.index and self._lifetime.running
+        return 0 < index <= self._applier.index and self._lifetime.running  # The index is 0 without a lease.
 
     @property
     def has_holders(self) -> bool:
@@ -119,41 +121,60 @@ class Reads:
             if for_client:
                 self._applier.mark_active()
                 self.leases.reads_count += 1
+
+            # Without holders, the entries that a read needs are committed and about to be applied, so waiting by key
+            # gains nothing.
             self.barriers.request(callback, for_client=for_client, accept=accept if self.has_holders else None)
 
     def _nearby_holder(self) -> str | None:
         """Return a connected member of this region that holds a read lease, or None."""
         transport, announced = self._transport, self._consensus.announced
-        nearby = [name for name in announced[2] if transport.region_of(name) == transport.region] if announced else []
+        if not announced:
+            return None
+        _, _, holders = announced
+        nearby = [name for name in holders if transport.region_of(name) == transport.region]
         return next(filter(transport.is_connected, nearby), None)
 
     def _in_flight(self, term: int, index: int) -> Entry | None:
         """Return the unapplied entry (term, index) if a read can wait by key for all entries up to it, or else None."""
         applier, log, consensus = self._applier, self._log, self._consensus
+
+        # All entries up to `index` must be in the local log, be few enough to track, and have the applied term, so that
+        # a new term replaces all of them or none.
         if applier.is_suspended or applier.term != term or index > min(log.last_index, applier.index + ENTRIES_MAX):
             return None
         if log.term_of(index) != term or index <= max(consensus.committed_index, consensus.fast_commit_index()):
             return None  # An entry that is known to be committed is about to be applied.
+
+        # Earlier reads have registered the first entries already. No set of keys describes a schema change or a large
+        # transaction, so all reads wait for those.
         in_flight = applier.in_flight
-        for each in range(applier.index + len(in_flight.entries) + 1, index + 1):
+        first_untracked = applier.index + len(in_flight.entries) + 1
+        for each in range(first_untracked, index + 1):
             proposals = self._proposals(term, each)
             if any(one.catalog_changes or one.fragments or self.affects_all(one) for one in proposals):
                 self._awaited.append((term, each))
+            written = [key for one in proposals for key, _, _ in one.writes]
             # A later writer would conflict with these locks.
             locked = [
                 REFERENCED + key if strength == LockStrength.KEY_SHARE else key
                 for one in proposals
                 for key, strength in one.locks
             ]
-            in_flight.add(each, [write[0] for one in proposals for write in one.writes] + locked)
+            in_flight.add(each, written + locked)
+
+        # Such an entry matters until it has been applied, and only to reads that must see it.
         while self._awaited and self._awaited[0] <= (term, applier.index):
             self._awaited.popleft()
         if self._awaited and self._awaited[0] <= (term, index):
             return None
+
         return in_flight.entries[index - applier.index - 1]
 
     def _proposals(self, term: int, index: int) -> list[Proposal]:
-        if (ordered := self._ordered.get(index)) is not None and ordered.term == term:
+        """Return the proposals in a Raft entry. This node's own batches and fragments are not decoded for that."""
+        ordered = self._ordered.get(index)
+        if ordered is not None and ordered.term == term:
             return ordered.proposals
         entry = self._log.entry(index)[0]
         content = None if entry[0] == EntryKind.FRAGMENT else decode_entry(entry)
@@ -174,10 +195,15 @@ class Reads:
         """
         if not self._lifetime.running:
             return None
+
+        # A promise counts only once its entry is applied, so a member that is asked must stop deferring that.
         applier = self._applier
         if not self.has_lease:
             applier.mark_active()
             return self.closed.closed_us
+
+        # Unapplied entries already have timestamps from the past. Without any, every later batch gets a timestamp after
+        # the one that is issued here.
         if applier.index < self._log.last_index or applier.is_publishing_large:
             return self._machine.frontier.commit_ts
         return self._clock.now_us()
@@ -200,9 +226,10 @@ class Reads:
         The result is the closed timestamp to send to followers, in µs since the Unix epoch. Return 0, and promise
         nothing, if this node does not hold the leader lease or may not rely on its clock.
         """
+        # Without the lease, another leader may already be issuing timestamps that this node cannot vouch for.
         if not self._consensus.has_lease or not self.clock_watch.may_close_timestamps:
             return 0
-        closed_us = self._clock.now_us()
+        closed_us = self._clock.now_us()  # Issuing it is what keeps the promise: the clock never goes back.
         self.closed.promised(self._log.last_index, closed_us)
         return closed_us
 
@@ -215,10 +242,12 @@ class Reads:
 
     def on_progress(self) -> None:
         """Record the apply lag and wake waiting reads after more entries have been applied. Hot path."""
+        # Entries without events give no sample. The lag can seem negative, because the leader has another clock.
         newest_us = self._machine.frontier.commit_ts
         if newest_us != self._seen_us:
             self._seen_us = newest_us
             self.lag.observe(max(0, self._wall_us() - newest_us) / 1e6)
+
         self.barriers.progressed()
         self.closed.progressed()
 

@@ -20,6 +20,7 @@ import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property, partial
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -46,6 +47,7 @@ logger = logging.getLogger(__name__)
 
 
 def _check_identity(path: str, content: bytes) -> int:
+    """Raise CorruptData if an identity file is damaged. Otherwise return its version, which is always 0."""
     decode_checked(path, content, list[object])
     return 0  # the peers recognize an outdated identity
 
@@ -90,12 +92,9 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
     """
     directory = settings.directory
     disk.make_directory(f"{directory}/events")
-    checkpoint = load_checkpoint(disk, directory)
-    restore_small_files(disk, directory, checkpoint)
-    snapshot = load_snapshot(disk, directory)
-    if checkpoint.snapshot.raft_index < snapshot.raft_index:  # a catch-up may have replaced its last entry since
-        checkpoint = replace(checkpoint, snapshot=snapshot, point=replace(checkpoint.point, last=(0, 0), is_end=False))
+    snapshot, checkpoint = _load_small_files(disk, directory)
 
+    # Opening is deferred, so nothing is truncated until both logs have been seen and the node is known to go on.
     open_log = partial(
         RaftLog, disk, f"{directory}/raft", segment_bytes=settings.raft_segment_bytes, durable=checkpoint.point
     )
@@ -114,14 +113,16 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
             salvage.require_copy(applied)
 
     durable = checkpoint.snapshot
-    if durable.position and not any(name.endswith((".log", ".index")) for name in disk.names(f"{directory}/events")):
+    if durable.position and not _has_event_files(disk, directory):
         # The whole event log is gone. A single node goes on only if nothing is lost, since a volume may be unmounted.
+        # Either the Raft log still has every entry, or a member begins an empty log, which its peers fill.
         if log is not None and log.first_index == 1 and log.last_index >= durable.raft_index and not snapshot.position:
             durable = NOTHING
         elif checkpoint.beginning is not None and not salvage.is_alone:
             with fatal_io(f"cannot create the event log in {directory}"):
                 begin_log(disk, f"{directory}/events", checkpoint.beginning)
 
+    # The event log calls `check_entries` before it drops a damaged end, which only the Raft log can bring back.
     events = EventLog(
         disk,
         f"{directory}/events",
@@ -131,6 +132,8 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
         before_truncation=check_entries,
     )
     check_entries(max(snapshot.raft_index, events.raft_index))
+
+    # From here on the start cannot be refused, so the Raft log may be changed.
     if log is None or salvage.problem:
         if log is not None:
             log.abandon()
@@ -141,16 +144,36 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
     if checkpoint.point.is_end:  # from now on, the Raft log may have more than the checkpoint says
         write_checkpoint(disk, directory, replace(checkpoint, point=replace(checkpoint.point, is_end=False)))
 
+    # The snapshot may be ahead of the last event, because some entries have no events.
     applied = max(snapshot.raft_index, events.raft_index)
     is_new = settings.joining and log.last_index <= 1
     mark = read_mark(disk, directory, if_damaged=CatchUpMarker.JOINING if is_new else CatchUpMarker.BEHIND)
     is_empty = not applied and not log.last_index and mark is CatchUpMarker.NONE
     machine = StateMachine(events, adjudicator_for(events, settings), lambda index: load_fragment(log, index))
+
+    # An interrupted catch-up starts again, and sets all of this at its end.
     if mark is CatchUpMarker.NONE:
-        assert log.first_index <= applied + 1 <= log.last_index + 1
+        assert log.first_index <= applied + 1 <= log.last_index + 1, "the Raft log does not continue the events"
         log.commit_floor = applied
         restage(machine, log, applied)
     return Recovered(snapshot, events, log, machine, applied, mark, is_empty)
+
+
+def _load_small_files(disk: Disk, directory: str) -> tuple[Snapshot, Checkpoint]:
+    """Restore the small files from the checkpoint, and return the snapshot and a checkpoint that is at least as new."""
+    checkpoint = load_checkpoint(disk, directory)
+    restore_small_files(disk, directory, checkpoint)
+    snapshot = load_snapshot(disk, directory)
+
+    # A catch-up writes a snapshot without a checkpoint, and may have replaced the checkpoint's last entry since.
+    if checkpoint.snapshot.raft_index < snapshot.raft_index:
+        point = replace(checkpoint.point, last=(0, 0), is_end=False)
+        checkpoint = replace(checkpoint, snapshot=snapshot, point=point)
+    return snapshot, checkpoint
+
+
+def _has_event_files(disk: Disk, directory: str) -> bool:
+    return any(name.endswith((".log", ".index")) for name in disk.names(f"{directory}/events"))
 
 
 def verify_journal(disk: Disk, directory: str) -> EventLog:
@@ -160,9 +183,9 @@ def verify_journal(disk: Disk, directory: str) -> EventLog:
         CorruptData: A file is damaged.
     """
     checkpoint = load_checkpoint(disk, directory)
-    for name in _COPIED_FILES:
+    for name, version_of in _COPIED_FILES.items():
         path, copy = f"{directory}/{name}", checkpoint.files.get(name)
-        if copy and _read_small_file(disk, directory, name)[1] < _COPIED_FILES[name](path, copy):
+        if copy and _read_small_file(disk, directory, name).version < version_of(path, copy):
             raise CorruptData(f"{path} is damaged, missing or outdated")
 
     # Opening the Raft log reads and checks every record.
@@ -181,6 +204,7 @@ def _is_catching_up(disk: Disk, directory: str) -> bool:
 
 def _find_gap(disk: Disk, directory: str, log: RaftLog, applied: int) -> str:
     """Return how a Raft log without damaged records fails to continue after the entry `applied`, or ""."""
+    # During a catch-up, the events are expected to be ahead of the Raft log.
     if log.first_index <= applied + 1 <= log.last_index + 1 or _is_catching_up(disk, directory):
         return ""
     return (
@@ -218,11 +242,13 @@ class _Salvage:
 
     @cached_property
     def _entries(self) -> SoundEntries:
+        """Return the entries that can still be read. The files are scanned only if there is damage."""
         return SoundEntries(self._disk, f"{self._directory}/raft", self._point)
 
     @cached_property
     def is_alone(self) -> bool:
         """Check whether no other voter exists that could have a lost entry."""
+        # The newest configuration counts, committed or not. Before the first one, only the settings name the members.
         entries, configuration = self._entries, self._durable.configuration
         later = [each for each in entries.indices_of_kind(EntryKind.MEMBERSHIP) if each > self._durable.raft_index]
         if later:
@@ -231,6 +257,7 @@ class _Salvage:
         return self._is_survivor or not has_voters
 
     def _is_end_known(self, applied: int) -> bool:
+        """Check whether the log certainly had no entry after its last sound one."""
         # A later event shows that the checkpoint is outdated, and so is what it says about the end.
         return self._entries.is_end_known and applied <= self._entries.last[1]
 
@@ -239,12 +266,17 @@ class _Salvage:
         if not self.is_alone:
             return
 
+        # Every later entry may have been acknowledged to a client, so none may be missing.
         entries, applied = self._entries, max(applied, self._durable.raft_index)
         needed = range(applied + 1, entries.last[1] + 1)
         lost = next((f"Raft entry {index}" for index in needed if index not in entries), "")
+
+        # Damage at the end may hide further entries, unless it is a single record whose events exist.
         is_last_applied = entries.ends_with_one_record and applied == entries.last[1] + 1
         if not lost and not (self._is_end_known(applied) or is_last_applied):
             lost = f"the end of the Raft log, after entry {applied}"
+
+        # Earlier entries matter only as fragments of a transaction that has yet to be applied.
         if not lost and self._first_needed(applied) is None:
             lost = "the beginning of a large transaction"
         if lost:
@@ -258,12 +290,16 @@ class _Salvage:
             if index > applied and isinstance(block := decode_entry(entries.entry(index)[0]), Block):
                 lacking |= {proposal.txid: proposal.fragments for proposal in block.proposals}
 
+        # Going backward finds the fragments that belong to the proposal, and not those of an abandoned attempt.
         first = applied + 1
-        for index in reversed(entries.indices_of_kind(EntryKind.FRAGMENT)) if lacking else ():
+        fragment_indices = entries.indices_of_kind(EntryKind.FRAGMENT) if lacking else []
+        for index in reversed(fragment_indices):
             txid = load_fragment(entries, index).txid
             if lacking.get(txid):
                 lacking[txid] -= 1
                 first = min(first, index)
+
+        # A Raft log has no gaps, so the entries between the fragments must be sound too.
         is_complete = not any(lacking.values()) and all(index in entries for index in range(first, applied + 1))
         return first if is_complete else None
 
@@ -278,20 +314,27 @@ class _Salvage:
         entries, durable = self._entries, self._durable
         applied = max(durable.raft_index, events.raft_index)
         first = self._first_needed(applied)
-        assert first is not None
+        assert first is not None, "`require_copy` has not been called"
 
+        # The membership entries up to `applied` are dropped, so the new snapshot must carry the last of them.
         configuration = durable.configuration
         for index in entries.indices_of_kind(EntryKind.MEMBERSHIP):
             if durable.raft_index < index <= applied:
                 configuration = decode_configuration(entries.entry(index)[0])
         snapshot = events.snapshot(applied, configuration)
 
+        # The snapshot comes first, because it is what allows the log to begin later.
         save_snapshot(self._disk, self._directory, snapshot)
-        before = max(first - 1, 1)
+
         # A survivor returns to its cluster unless the operator confirms, and must then know that a vote may be lost.
         is_whole = not self._is_survivor or (self._is_end_known(applied) and entries.is_vote_known)
         loss = None if is_whole else Loss(entries.last, applied)
-        entries.write_log((entries.term_at_most(before), before), max(entries.last[1], before), loss)
+
+        # The new log begins with a placeholder for the entry before the first that is needed.
+        placeholder_index = max(first - 1, 1)
+        _, last_index = entries.last
+        placeholder = entries.term_at_most(placeholder_index), placeholder_index
+        entries.write_log(placeholder, max(last_index, placeholder_index), loss)
         return snapshot
 
     def _replace_in_cluster(self, events: EventLog) -> Snapshot:
@@ -301,27 +344,35 @@ class _Salvage:
 
         # The new log begins with a placeholder whose term must be exact. Entry 1 is the same in all logs.
         start, has_fragments = (0, 1), not durable.staged_from
-        if (term := entries.term_of(durable.raft_index)) is not None:
+        term = entries.term_of(durable.raft_index)
+        if term is not None:
             start = term, durable.raft_index
-        if durable.staged_from and (term := entries.term_of(durable.staged_from - 1)) is not None:
+
+        # Undecided large transactions need an earlier beginning, which helps only if no damage follows it.
+        term = entries.term_of(durable.staged_from - 1) if durable.staged_from else None
+        if term is not None:
             before_fragments = term, durable.staged_from - 1
-            if entries.continuation(before_fragments)[1] >= durable.raft_index:
+            _, reached_index = entries.continuation(before_fragments)
+            if reached_index >= durable.raft_index:
                 start, has_fragments = before_fragments, True
-        end = entries.continuation(start)
+        end_term, end_index = end = entries.continuation(start)
 
         # A lost record may have replaced the entries before it with those of another term.
         is_end_known = self._is_end_known(applied)
-        is_current = applied <= durable.raft_index or (is_end_known and end[0] == entries.last[0])
-        if not (end[1] >= applied and is_current and has_fragments) and not _is_catching_up(
-            self._disk, self._directory
-        ):
+        last_term, _ = entries.last
+        is_current = applied <= durable.raft_index or (is_end_known and end_term == last_term)
+
+        # If the kept entries cannot continue the events, a feed must. An existing marker may say JOINING, and stays.
+        continues_events = end_index >= applied and is_current and has_fragments
+        if not continues_events and not _is_catching_up(self._disk, self._directory):
             write_mark(self._disk, self._directory, CatchUpMarker.BEHIND)
 
+        # The member may have acknowledged what it drops here. The recorded loss makes it vote as if it still had that.
         loss = Loss(entries.last, applied, is_exact=is_end_known and entries.is_vote_known)
         is_whole = loss.is_exact and end >= entries.last
         if durable.raft_index:
             save_snapshot(self._disk, self._directory, durable)
-        entries.write_log(start, end[1], None if is_whole else loss)
+        entries.write_log(start, end_index, None if is_whole else loss)
         return durable
 
 
@@ -330,7 +381,7 @@ def save_checkpoint(disk: Disk, directory: str, checkpoint: Checkpoint) -> None:
     files = {}
     with fatal_io(f"cannot read the files in {directory}"):
         for name in _COPIED_FILES:
-            files[name] = _read_small_file(disk, directory, name)[0]
+            files[name] = _read_small_file(disk, directory, name).content
         if not all(files.values()):  # the copy of a file that is damaged or missing is its last one
             earlier = load_checkpoint(disk, directory).files
             files = {name: content or earlier.get(name, b"") for name, content in files.items()}
@@ -342,20 +393,25 @@ def restore_small_files(disk: Disk, directory: str, checkpoint: Checkpoint) -> N
     for name, version_of in _COPIED_FILES.items():
         path, copy = f"{directory}/{name}", checkpoint.files.get(name)
         with fatal_io(f"cannot restore {path}"):
-            if copy and _read_small_file(disk, directory, name)[1] < version_of(path, copy):
+            if copy and _read_small_file(disk, directory, name).version < version_of(path, copy):
                 logger.warning("%s is damaged, missing or outdated; restoring it from the checkpoint", path)
                 write_file(disk, path, copy)
 
 
-def _read_small_file(disk: Disk, directory: str, name: str) -> tuple[bytes, int]:
-    """Return (content, version) of one of `_COPIED_FILES`, or (b"", -1) if it is damaged or missing."""
+class _SmallFile(NamedTuple):
+    content: bytes
+    version: int
+
+
+def _read_small_file(disk: Disk, directory: str, name: str) -> _SmallFile:
+    """Read one of `_COPIED_FILES`. If it is damaged or missing, it counts as empty and as older than any copy."""
     path = f"{directory}/{name}"
     try:
         with reading(path):
             content = read_file(disk, path)
-        return content, _COPIED_FILES[name](path, content)
+        return _SmallFile(content, _COPIED_FILES[name](path, content))
     except (FileNotFoundError, CorruptData):
-        return b"", -1
+        return _SmallFile(b"", -1)
 
 
 def adjudicator_for(events: EventLog, settings: ReplicaSettings, after: tuple[int, int] | None = None) -> Adjudicator:
@@ -384,16 +440,20 @@ def restage(machine: StateMachine, log: Entries, applied: int) -> None:
     indices = log.indices_of_kind(EntryKind.FRAGMENT, applied)
     if not indices:
         return
+
+    # Fragments and conclusions are replayed in log order, without verdicts, which leaves the undecided transactions.
     indices += log.indices_of_kind(EntryKind.CONCLUSION, applied)
     for index in sorted(indices):
         decoded = decode_entry(log.entry(index)[0])
         if isinstance(decoded, Fragment):
             machine.stage(index, decoded)
         elif isinstance(decoded, Block):
+            # The verdict is not known here, so each proposal counts as one that may have committed.
             for proposal in decoded.proposals:
                 if proposal.fragments:
                     machine.staging.note_commit(proposal.txid, proposal.fragments)
             machine.abandon([*decoded.abandoned, *(proposal.txid for proposal in decoded.proposals)])
+
     machine.expire()
 
 
@@ -413,7 +473,10 @@ def apply_entry(machine: StateMachine, index: int, command: bytes) -> Iterator[o
     elif isinstance(content, Block):
         machine.abandon(content.abandoned)
         if len(content.proposals) == 1 and content.proposals[0].fragments:
-            yield from machine.conclude(index, content.timestamp, content.proposals[0])[1] or ()
+            _, steps = machine.conclude(index, content.timestamp, content.proposals[0])
+            yield from steps or ()  # There are none if the transaction is rejected.
         elif content.proposals:
             machine.apply(index, content.timestamp, content.proposals)
+
+    # Callers collect the new events after each step, so every entry has at least one.
     yield None

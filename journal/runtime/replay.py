@@ -74,6 +74,7 @@ class EventReplay:
 
     def entry(self, index: int) -> Entry:
         """Return an entry from either log. Raises IndexError if neither has it."""
+        # The first entry of a salvaged log only stands for the real one, which the damaged files may still have.
         is_placeholder = index <= self._log.first_index
         if self._salvaged is not None and is_placeholder:
             return self._salvaged.entry(index)
@@ -102,10 +103,11 @@ class EventReplay:
                     yield _with_hashes(computed, point.previous_hash)
                     return
                 else:
-                    break
+                    break  # This replay has passed the record, so only a new one can give it.
 
     def _compute_from(self, point: SegmentHeader) -> Iterator[_Computed | None]:
         """Yield the records after the last complete event at `point`."""
+        # A state machine of its own is put into the state that the real one had at that point. It has no subscribers.
         collecting = _Collecting(point)
         adjudicator = adjudicator_for(self._events, self._settings, after=(collecting.position, collecting.commit_ts))
         machine = StateMachine(collecting, adjudicator, partial(load_fragment, self))
@@ -120,7 +122,7 @@ class EventReplay:
         if first > point.raft_index + 1 + _LOST_ENTRIES_MAX:
             return
         for index in range(first, self._events.raft_index + 1):
-            with suppress(IndexError):
+            with suppress(IndexError):  # Neither log has the entry. See above.
                 for _ in apply_entry(machine, index, self.entry(index)[0]):
                     while collecting.computed:
                         yield collecting.computed.popleft()
@@ -128,6 +130,7 @@ class EventReplay:
 
 
 def _with_hashes(computed: _Computed, previous_hash: bytes) -> Copied:
+    """Complete a record as the event log stores it: for each event its length, its chain hash and its body."""
     pieces: list[bytes] = []
     for body in computed.bodies:
         previous_hash = chain_hash(previous_hash, body)

@@ -158,15 +158,22 @@ class Replica:
         """
         lifetime, settings = self.lifetime, self.settings
         lifetime.begin()
+
         found = recover(self.environment.disk, settings, has_peers=bool(self._peers))
         self._open(found)
         self.machine.held_position = float("inf") if awaits_subscriber else 0
+
+        # A node that began empty remains a joining one across restarts, until its catch-up has ended.
         joins = (settings.joining and found.is_empty) or found.mark is CatchUpMarker.JOINING
+
+        # Each step needs the objects of the one before. No message is accepted until all callbacks are set.
         self._connect(found.snapshot.configuration, joins)
         self._build(found.applied)
         self._wire_callbacks()
         await self.transport.start()
         lifetime.running = True
+
+        # A joining node may have lost votes and acknowledgments, so it ignores Raft until a feed has shown otherwise.
         self.consensus.abstains = joins
         self.driver.on_timer()
         if joins or found.mark is CatchUpMarker.BEHIND:
@@ -177,8 +184,11 @@ class Replica:
         """Adopt the recovered logs and state machine, and set up transaction id allocation."""
         disk, settings = self.environment.disk, self.settings
         self.log, self.events, self.machine = found.log, found.events, found.machine
+
+        # New timestamps must follow the stored ones, even if the host's clock has been set back.
         self.clock.observe(self.events.commit_ts)
         self.clock.resume(disk, settings.directory, self.environment.boot_id, self.events.commit_ts)
+
         self._id_mark = IdMark(disk, settings.directory)
         used_us = self._id_mark.us or self.events.commit_ts  # older data directories have no mark
         self.transaction_ids = TransactionIds(
@@ -203,6 +213,7 @@ class Replica:
         self.transport.region, self.transport.node_id = settings.region, settings.node
         self.transport.window_us = settings.window_us
         self.transport.has_gateway = settings.has_gateway and not settings.witness
+
         self.consensus = Consensus(
             environment,
             self.log,
@@ -213,11 +224,16 @@ class Replica:
             bytes_in_flight_max=settings.peer_bytes_in_flight_max,
             stopped_at=settings.stopped_at,
         )
+
+        # Until the journal has a configuration, the settings name the founders. A joining node is not one of them.
         if not base.members:
             base = founding(self._peers if joins else [own, *self._peers])
-        elif own.port and (single := base.member(own.name)) is not None and not single.port:  # it was a single node
-            base = base.with_member(msgspec.structs.replace(single, host=own.host, port=own.port))
+        else:
+            stored = base.member(own.name)
+            if own.port and stored is not None and not stored.port:  # It was a single node, which has no address.
+                base = base.with_member(msgspec.structs.replace(stored, host=own.host, port=own.port))
         self.membership = Membership(own, base, self._peers, self.log, self.transport, self.consensus)
+
         self.notification = CommitNotification(loop, self.consensus.replication, self._announce)
         driver = self.driver
         self.disks = FsyncLatencies(loop, settings.name, lambda: driver.disk_seconds, lambda: driver.disk_is_idle)
@@ -250,6 +266,7 @@ class Replica:
         clock_watch = ClockSkewMonitor(
             environment.clock, environment.clock_error, transport.post, peers=lambda: transport.nodes
         )
+
         self.queue = queue = ProposalQueue(
             lifetime.loop,
             settings,
@@ -264,6 +281,7 @@ class Replica:
             self.space,
             wake,
         )
+
         core = Core(
             lifetime,
             settings,
@@ -281,16 +299,20 @@ class Replica:
             queue,
             wake,
         )
+
+        # Each component receives those that it calls. Calls in the other direction are set by `_wire_callbacks`.
         self.applier = applier = Applier(core, applied)
         self.reads = reads = Reads(core, applier)
         self.members = members = Members(core, applier)
         self.histories = Histories(core, applier, reads, members.identities)
         self.proposer = proposer = Proposer(core, applier)
-        self.propose, self.submit = proposer.propose, proposer.submit
+        self.propose, self.submit = proposer.propose, proposer.submit  # Hot path: bound methods save a call.
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large
         self.keeper = keeper = LogCompactor(core, applier, members.on_log_changed, self.histories.prepare_removal)
         self.feeds = Feeds(core, applier, members, proposer, keeper, self._client_tls)
         self.repair = Repair(core, applier, members, keeper, self.feeds, self.archived_events)
+
+        # A simulation brings its own synchronizer, which runs in virtual time.
         synchronizer = (environment.synchronizer or synchronizer_for)(lifetime.loop, log.file)
         self.timekeeper = timekeeper = Timekeeper(core)
         self.driver.drive(
@@ -300,6 +322,8 @@ class Replica:
     def _wire_callbacks(self) -> None:
         """Set the callbacks through which components notify the components that depend on them."""
         consensus, transport, applier, members = self.consensus, self.transport, self.applier, self.members
+
+        # Raft takes its entries from the queue, and carries closed timestamps and commit notifications.
         consensus.next_entry = self.queue.next_entry
         consensus.on_ordered = self.queue.on_ordered
         consensus.close_time = self.reads.close_time
@@ -307,6 +331,8 @@ class Replica:
         consensus.replication.on_behind = self.feeds.notify_behind
         consensus.replication.awaits_commit_index = self.notification.is_awaited_by
         consensus.replication.on_waiting = self.notification.schedule
+
+        # The hello of each connection checks the peer's membership, its directory and its history.
         transport.identity = members.identities.own
         transport.own_membership = members.own_membership
         transport.identity_refusal = members.identity_refusal
@@ -317,10 +343,14 @@ class Replica:
         transport.own_history, transport.compare = self.histories.own, self.histories.compare
         transport.on_difference = self.histories.on_difference
         consensus.may_elect = self.histories.may_elect
+
         # During a catch-up, the events are ahead of a Raft log that may end with entries that never committed.
         self.log.applied_index = lambda: consensus.committed_index if applier.is_suspended else applier.index
+
         transport.on_side_message = self._on_side_message
         transport.on_feed = self.feeds.endpoint.accept
+
+        # Applying starts the work that follows from an entry, and waits for repairs.
         applier.on_membership = members.on_applied
         applier.on_progress = self.reads.on_progress
         applier.on_damaged_history = self.repair.suspend_applying
@@ -328,17 +358,22 @@ class Replica:
         self.feeds.server.lost_through = lambda: self.repair.lost_through
         applier.start_compaction = self.keeper.begin
         applier.start_fsync = self.keeper.start_fsync
+
+        # A member's own health decides whether it may hold a read lease, or lead.
         self.reads.leases.is_fit = self._stores_promptly
         self.transfer.has_wrong_clock = self.timekeeper.should_not_lead
 
     def _stores_promptly(self) -> bool:
+        """Check whether this member stores entries about as fast as the leader, so that commits may wait for it."""
         is_slow = not self.driver.disk_is_idle and self.disks.is_slower(self.name, than=self.leader_name or "")
         return not (is_slow or self.applier.is_suspended or self.transport.is_paused)
 
     def _id_limit(self) -> int:
+        """Return the latest timestamp (µs) for a transaction id. A host clock within the tolerance is not held back."""
         return self.clock.present_us + TOLERANCE_US
 
     def _reserve_ids(self, through_us: int) -> None:
+        """Durably raise the mark of transaction ids. A failure stops the node, and the caller gets no id."""
         try:
             self._id_mark.write(through_us)
         except NodeFatal as error:
@@ -355,11 +390,17 @@ class Replica:
         lifetime, queue = self.lifetime, self.queue
         if not lifetime.running:
             return
+
+        # New proposals are refused from here on. Delayed ones join the queue, so that they are waited for too.
         lifetime.draining = True
         queue.fairness.release()
         deadline = lifetime.loop.time() + self.settings.drain_seconds
+
+        # Without a transfer, the cluster would have no leader for an election timeout.
         if self.is_leader and self.transfers_at_stop and not self.membership.is_alone:
             self.transfer.begin(None, None)
+
+        # Whatever has not finished by the deadline is answered by `close`, possibly with UNKNOWN.
         while lifetime.running and (
             queue.waiting
             or queue.ordered
@@ -373,11 +414,16 @@ class Replica:
                 break
             await asyncio.sleep(0.002)
         await self.close("this node is stopping")
+
+        # After a failure, the state in memory cannot be trusted, so nothing more is written.
         if not lifetime.failed.done():
             self.events.close()  # close first: its buffered writes are built from the Raft log
             self.log.close()
             self._id_mark.close()
-            if (checkpoint := self.keeper.checkpoint()) is not None:
+
+            # The checkpoint records where the Raft log ends, so that the next start notices if that end is lost.
+            checkpoint = self.keeper.checkpoint()
+            if checkpoint is not None:
                 closed = msgspec.structs.replace(checkpoint, point=self.log.end_point)
                 save_checkpoint(self.environment.disk, self.settings.directory, closed)
 
@@ -386,17 +432,22 @@ class Replica:
         self.lifetime.running = False
         self.driver.stop()
         self._answer_all(reason)
+
+        # Everything that may use the files must have ended before they are closed: tasks, connections and the fsync.
         self.feeds.stop()
         self.repair.stop()
         await self.transport.stop()
         await self.feeds.endpoint.close()
         await self.lifetime.ended()
         await self.driver.close()
+
+        # Without a failure, `stop` goes on to close the logs properly.
         if self.lifetime.failed.done():
             self.log.abandon()
             self.events.abandon()
 
     def _on_failure(self, error: NodeFatal) -> None:
+        """Answer all waiters at once, fail a start that is still waiting, and close the replica in the background."""
         reason = "the journal stopped"
         self._answer_all(reason)
         if not self.lifetime.ready.done():
@@ -406,13 +457,18 @@ class Replica:
     def _answer_all(self, reason: str) -> None:
         """Answer every waiting proposer and reader. Queued proposals get NOT_LEADER, ordered or forwarded UNKNOWN."""
         queue, unknown = self.queue, Verdict(Outcome.UNKNOWN, reason=reason)
+
+        # Delayed proposals join the queue first, so that they are refused with it.
         queue.fairness.release()
         queue.refuse(Verdict(Outcome.NOT_LEADER, reason=reason))
+
         self.forwarder.refuse_all(unknown)
         self.reads.stop(reason)
         self.notification.stop()
         self.members.end_change(unknown)
         queue.give_up(float("inf"), unknown)
+
+        # The senders of fragments find out for themselves that the replica has stopped.
         while queue.capacity_waiters:
             queue.wake_capacity_waiter()
 
@@ -474,6 +530,9 @@ class Replica:
     async def commit_floor(self, commit_ts: int) -> Verdict:
         """Make the snapshots before a commit timestamp (µs) too old, so that the events up to it can be removed."""
         snapshot = self.frontier.commit_ts
+
+        # The floor travels as a catalog change. It cannot lie after the newest event, or this proposal would be too
+        # old.
         changes = [floor_id(min(commit_ts, snapshot))]
         return await self.submit(Proposal(self.transaction_ids.next(), snapshot, catalog_changes=changes))
 
@@ -494,7 +553,12 @@ class Replica:
     def report(self, *, has_majority: bool = False) -> ClusterStatus:
         """Return the status for operators. Only the caller's readiness probe can tell `has_majority`."""
         consensus, reads, clock = self.consensus, self.reads, self.environment.clock
-        has_lease_end = self.is_leader and not self.membership.is_alone
+
+        # The lease of a single member never ends.
+        lease_ms = None
+        if self.is_leader and not self.membership.is_alone:
+            lease_ms = max(0.0, round((consensus.lease_end() - clock.monotonic()) * 1000, 1))
+
         return ClusterStatus(
             cluster=self.settings.cluster,
             leader=consensus.leader_name,
@@ -504,7 +568,7 @@ class Replica:
             last_index=self.log.last_index,
             committed_index=consensus.committed_index,
             applied_index=self.applier.index,
-            lease_ms=max(0.0, round((consensus.lease_end() - clock.monotonic()) * 1000, 1)) if has_lease_end else None,
+            lease_ms=lease_ms,
             closed_us=reads.closed_us,
             closed_lag_ms=round((clock.wall_us() - reads.closed_us) / 1000, 1) if reads.closed_us else None,
             clock_error_us=reads.clock_error_us,
@@ -516,6 +580,9 @@ class Replica:
 
     def _member_status(self, member: Member) -> MemberStatus:
         name, transport, is_self = member.name, self.transport, member.name == self.name
+
+        # Only the leader receives acknowledgments, so only it knows how far behind a member is, and when it last
+        # answered.
         behind = 0 if is_self else self.log.last_index - self.consensus.matched_index(name)
         heard = transport.acknowledged.get(name) if self.is_leader and not is_self else None
         offset, disk_seconds = self.reads.clock_watch.offset(name), self.disks.seconds(name)
@@ -544,6 +611,8 @@ class Replica:
     def check_space(self) -> None:
         """Measure the free disk space, and pause or resume following the leader. Call it a few times a second."""
         self.space.refresh(leads=self.is_leader)
+
+        # A leader cannot pause. It refuses proposals, or transfers the leadership (`journal.raft.free_space`).
         must_pause = self.space.must_pause and not self.is_leader
         if must_pause != self.transport.is_paused:
             self.transport.is_paused = must_pause
@@ -559,8 +628,11 @@ class Replica:
         """Dispatch a non-Raft message on arrival. These messages do not depend on durable state."""
         if not self.lifetime.running:
             return
+
+        # That peer's clients wait until it applies entries, so it should hear of each commit without delay.
         if isinstance(message, Forward) or (isinstance(message, ReadRequest) and message.for_clients):
             self.notification.mark_active(name)
+
         if isinstance(message, Forward):
             self.proposer.on_forward(name, message)
         elif isinstance(message, Refusal):
@@ -571,6 +643,8 @@ class Replica:
         elif isinstance(message, ReadAnswer):
             self.reads.barriers.on_response(message)
         elif isinstance(message, Behind):
+            # The notice may be outdated. A catch-up also supplies the events that a suspended applier could not
+            # compute.
             if name == self.consensus.leader_name and message.first_index > self.applier.index:
                 self.repair.resume_applying()
                 self.feeds.catch_up(False)
@@ -583,11 +657,12 @@ class Replica:
         elif isinstance(message, LeaseReturn):
             self.reads.leases.on_return(name, message)
         elif isinstance(message, ClockQuestion):
+            # The regular clock probes also carry the state of each member's disk.
             disk_us, room_bytes = self.disks.report_us(), self.space.measure()
             self.reads.clock_watch.on_probe(name, message, disk_us, room_bytes, self.clock.confirmed_us())
         elif isinstance(message, ClockAnswer):
             self.reads.clock_watch.on_reply(name, message)
-            if not self.clock.is_set:
+            if not self.clock.is_set:  # A new leader orders nothing until then, so it must not wait for the timer.
                 self.timekeeper.judge()
             self.members.on_round_trip()
             self.disks.record(name, message.disk_us)
@@ -599,6 +674,7 @@ class Replica:
             self.lifetime.loop.call_soon(self.on_note, message.data)
 
     def _announce(self) -> None:
+        """Tell the followers the new commit index. The driver releases the messages."""
         if self.lifetime.running:
             self.consensus.replication.announce()
             self.driver.wake()

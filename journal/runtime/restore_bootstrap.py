@@ -73,6 +73,8 @@ def begin_cluster(
     # The founding members are restored independently, so they derive the timeline from data that they share.
     seed = events.hash + cluster.encode() if founders else used_us.to_bytes(8, "big")
     events.set_timelines(timelines.branch(events.written_lsn - events.timelines.offset, seed))
+
+    # A single node has no configuration. Creating `Identities` stores this directory's own identity.
     configuration = Configuration()
     if founders:
         configuration = configuration_of(
@@ -80,6 +82,9 @@ def begin_cluster(
             for member in founding(founders).members
         )
         Identities(disk, directory, _identity(seed + layout, own))
+
+    # A survivor's events keep their Raft indices, which may already be beyond `FIRST_INDEX`. A new event gets a later
+    # index, so that a member without it is behind the others' logs and asks for a feed.
     index, added = max(FIRST_INDEX, events.raft_index), []
     if writes:
         index += _NEW_EVENT_ENTRIES
@@ -88,10 +93,13 @@ def begin_cluster(
         ]
         events.append(index, added)
     events.close()
+
+    # The snapshot comes last, because it says that the events are durable and that the Raft log continues them.
     log = RaftLog(disk, f"{directory}/raft")
     log.begin_after(index, _FIRST_TERM)
     log.end_loss()  # of a survivor, whose former peers are gone
     log.close()
+
     ids = IdMark(disk, directory)
     ids.write(used_us)
     ids.close()
@@ -100,4 +108,5 @@ def begin_cluster(
 
 
 def _identity(seed: bytes, name: str) -> int:
+    """Derive a member's directory identity. It is never 0, which stands for an unknown directory."""
     return int.from_bytes(hashlib.sha256(seed + b"\0" + name.encode()).digest()[:_IDENTITY_BYTES], "big") or 1

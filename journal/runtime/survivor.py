@@ -43,8 +43,10 @@ def survey(disk: Disk, settings: ReplicaSettings) -> tuple[int, int]:
     """Return the last position and commit timestamp (µs) that `complete_events` would reach, without applying."""
     found = recover(disk, settings, is_survivor=True)
     log, events = found.log, found.events
+
+    # The entries are adjudicated by a second state machine, so that the event log stays as it is.
     machine = StateMachine(_Discarding(events), adjudicator_for(events, settings), partial(load_fragment, log))
-    if found.mark is CatchUpMarker.NONE:
+    if found.mark is CatchUpMarker.NONE:  # during a catch-up, the Raft log is older than the events
         restage(machine, log, found.applied)
         _apply_entries(found, machine)
     events.close()
@@ -66,8 +68,11 @@ def complete_events(disk: Disk, settings: ReplicaSettings) -> None:
 def found_cluster(disk: Disk, settings: ReplicaSettings, own: Peer) -> None:
     """Complete the event log, and begin the cluster `settings.cluster` after it, with `own` as its only member."""
     complete_events(disk, settings)
+
+    # The mark is only read. The new cluster must not reuse the transaction ids of the old one.
     directory, ids = settings.directory, IdMark(disk, settings.directory)
     ids.close()
+
     write_mark(disk, directory, CatchUpMarker.BEHIND)  # until it is removed, the two logs need not fit together
     events = EventLog(disk, f"{directory}/events", segment_bytes=settings.event_segment_bytes)
     used_us = max(ids.us, events.commit_ts)
@@ -79,4 +84,4 @@ def _apply_entries(found: Recovered, machine: StateMachine) -> None:
     """Apply the entries after `found.applied`."""
     for index in range(found.applied + 1, found.log.last_index + 1):
         for _ in apply_entry(machine, index, found.log.entry(index)[0]):
-            found.events.write_behind()
+            found.events.write_behind()  # No background task writes the queued events here.

@@ -36,14 +36,19 @@ class Timekeeper:
     def judge(self) -> None:
         """Adjust the trusted time. The driver's timer calls this, and so does a reading that may set it."""
         clock, now, voters = self._clock, self._monotonic(), self._membership.configuration.voters
+
+        # Only voters count, so that added learners cannot outvote them.
         readings = [reading for name in voters if (reading := self._watch.reading(name)) is not None]
         clock.is_leader = self._consensus.is_leader
         clock.judge(readings, len(voters), is_voter=self._name in voters)
 
+        # A leader orders nothing until its clock is set, so it must not wait forever for a majority of the clocks.
         if not clock.is_leader:
             self._not_leader_at = now
         elif not clock.is_set and now - self._not_leader_at > GUESS_SECONDS:
             clock.guess(readings)
+
+        # `should_not_lead` measures from here how long the host's clock has been wrong.
         if not clock.ahead_us():
             self._right_at = now
 
@@ -58,21 +63,29 @@ class Timekeeper:
         """Check whether a member's clock is a reason to let another one lead."""
         if name == self._name:
             return self._monotonic() - self._right_at > WRONG_SECONDS
+
+        # A successor gets no grace period, because another member can be chosen instead.
         return self.ahead_us(name) != 0
 
     def wrong_times(self, stored: list[Period]) -> list[Period]:
         """Return the periods with wrong timestamps, given those that the journal has. The caller commits a change."""
         clock, newest_us = self._clock, self._events.commit_ts
+
+        # A doubt is a period that this node has found and the journal may lack. It ends once the journal covers it.
         clock.doubts = [each for each in clock.doubts if merged([*stored, each]) != stored]
 
+        # After a reboot, the clock starts from the newest commit timestamp. If that is known to be wrong, it starts
+        # again from the beginning of that period.
         known = [first_us for first_us, last_us in [*stored, *clock.doubts] if first_us < newest_us <= last_us]
         if known and not clock.is_confirmed:
             clock.disbelieve(min(known))
             self.judge()
 
         # Timestamps in the future may also come from a backup, or from a leader of a release without trusted time.
-        if not known and (ahead_us := clock.journal_ahead_us(newest_us)):
-            period = self._commit_before(newest_us - ahead_us), newest_us + min(ahead_us, MARGIN_US_MAX)
+        ahead_us = 0 if known else clock.journal_ahead_us(newest_us)
+        if ahead_us:
+            present_us = newest_us - ahead_us
+            period = self._commit_before(present_us), newest_us + min(ahead_us, MARGIN_US_MAX)
             clock.doubts = merged([*clock.doubts, period])
         return merged([*stored, *clock.doubts])
 
@@ -81,6 +94,8 @@ class Timekeeper:
         events = self._events
         if time_us >= events.commit_ts:
             return time_us  # no commit has a later timestamp
+
+        # The events there may be removed or damaged. An earlier time only makes the period longer, which is safe.
         try:
             return place_of(events, position_after(events, time_us) - 1).commit_ts
         except (IndexError, BorealError) as error:
