@@ -49,7 +49,7 @@ COMMANDS = {
         "except for `profile = postgres` and `idle_seconds = 1`. In each region, one client commits to a table of "
         "1,000 rows all the time, and two more repeat an operation on that table. The figures are whole latencies, "
         "including CPU time and TLS handshakes, divided by the mean round trip. Up to a count of 100, p99 is the "
-        "maximum. Clients connect to the host of their region's voter, so they are not relayed.",
+        "maximum. Clients connect to the host of their region's voter, so they are not proxied.",
     ),
     "throughput": Command(
         "More gateways and storage nodes",
@@ -61,7 +61,7 @@ COMMANDS = {
         "More processes",
         "loadtest.scale processes --idle-main --processes 2 5 --scripts select-only simple-update tpcb-like "
         "--seconds 30",
-        "`pgbench` runs on one node with one and four local gateways. The main process serves no clients. Each "
+        "`pgbench` runs on one node with one and four secondary processes. The main process serves no clients. Each "
         "process has the same CPU quota, which stands for a core, so the ratios are projections for a machine with "
         "more cores. This method [can overstate their gain](../guides/scale-out.md#more-cores-for-one-node).",
     ),

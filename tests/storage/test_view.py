@@ -51,7 +51,7 @@ def event(position: int, writes: list[tuple[bytes, bytes, int]], *, part: int = 
 
 
 def events_of(history: list[dict[int, bytes]]) -> list[Event]:
-    """Return the history as events, with the write kinds that a gateway would assign."""
+    """Return the history as events, with the write kinds that a SQL node would assign."""
     present: set[int] = set()
     events = []
     for position, changes in enumerate(history, 1):
@@ -121,7 +121,7 @@ def test_reads_garbage_and_replay(
     check(snapshot)
     check(view.snapshot)
     assert view.sizes.row_count(1000).rows == len(model(history, view.snapshot))
-    while view.archive(min(settled, view.snapshot), keys_max=2):
+    while view.move_to_history(min(settled, view.snapshot), keys_max=2):
         pass
     check(snapshot)
     check(view.snapshot)

@@ -4,7 +4,7 @@ An account exists as soon as it has an access key or a cluster. It has a record 
 The default shares apply only while there are several accounts.
 
 An account pays only for clients that have logged in, and for calls that it has signed. Until then the source address
-pays (`relay_slots`, `journal.pending_connections`).
+pays (`proxy_slots`, `journal.pending_connections`).
 """
 
 from __future__ import annotations
@@ -148,7 +148,7 @@ class Accounts:
         return max(self.sizes.get(journal_key) or Size(), self.read(SIZES).get(journal_key) or Size())
 
     def stored_bytes(self) -> Counter[str]:
-        """Return the logical size of each account's clusters. A copy that has not run yet has that of its source."""
+        """Return the logical size of each account's clusters. A clone that has not run yet has that of its source."""
         totals: Counter[str] = Counter()
         for key, cluster in self.clusters.items():
             if key == cluster.journal_key and cluster.status not in ("FAILED", "DELETING"):
@@ -156,9 +156,9 @@ class Accounts:
                 totals[cluster.account] += size.size_bytes if size.at else self.source_bytes(cluster)
         return totals
 
-    def source_bytes(self, copy: _Cluster) -> int:
+    def source_bytes(self, clone: _Cluster) -> int:
         """Return the logical size of a cluster's source, or 0 if it has none."""
-        identifier, size_bytes = copy.origin
+        identifier, size_bytes = clone.origin
         source = self.clusters.get(identifier)
         return size_bytes or self.size(source.journal_key if source else identifier).size_bytes
 
@@ -174,7 +174,7 @@ class Accounts:
             raise over_quota("*", "clusters", f"account {account} may have at most {most} clusters. {HINT}")
 
     def require_bytes(self, account: str, size_bytes: int) -> None:
-        """Raise ServiceQuotaExceededException unless a copy or restore of this size fits an account's quota."""
+        """Raise ServiceQuotaExceededException unless a clone of this size fits an account's quota."""
         if (most := self.quotas(account).bytes) is not None and self.stored_bytes()[account] + size_bytes > most:
             raise over_quota("*", "bytes", f"account {account} may store at most {most} bytes. {HINT}")
 
