@@ -35,6 +35,7 @@ from journal.event import (
     decode_writes,
     encode_block,
 )
+from journal.invariants import Check, checked_by
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.proposals.fairness import Fairness
@@ -166,6 +167,17 @@ class ProposalQueue:
 
     # ---- ordering ---------------------------------------------------------------------------------------------------
 
+    def _check_next_entry(self) -> Check:
+        assert self._consensus.is_leader, "only the leader orders entries"
+        entry = yield
+        assert self.bytes_count == sum(len(each.data) for each in self.waiting), "the queue's size is miscounted"
+        if entry is not None:
+            assert not self._transfer.holding, "the successor could never reach the end of the log"
+            proposals, callbacks, _ = self._batch
+            assert len(callbacks) == len(proposals or ()), "a verdict would go to the wrong proposer"
+            assert len(callbacks) == 1 or not any(each.fragments for each in proposals or ()), "a large one is alone"
+
+    @checked_by(_check_next_entry)
     def next_entry(self) -> bytes | None:
         """Dequeue and return the next Raft entry, or None if nothing can be ordered in this driver iteration."""
         # The first batch of a term needs a trusted time, and must contain nothing that was forwarded for another term.
@@ -245,6 +257,14 @@ class ProposalQueue:
         self._batch = (proposals, callbacks, timestamp)
         return encode_block(self._settings.node, timestamp, data, [], conclusion=conclusion)
 
+    def _check_on_ordered(self, index: int, term: int) -> Check:
+        assert (term, index) == self._consensus.last(), "the entry is not the last of the log"
+        _, _, timestamp = self._batch
+        assert all(each.timestamp < timestamp for each in self.ordered.values()), "batch timestamps only grow"
+        yield
+        assert self._late is None, "a configuration is in the log, but not in effect"
+
+    @checked_by(_check_on_ordered)
     def on_ordered(self, index: int, term: int) -> None:
         """Record that the entry returned by `next_entry` has been appended to this node's log."""
         proposals, callbacks, timestamp = self._batch

@@ -28,6 +28,7 @@ from journal.disk_files import fatal_io
 from journal.environment import Disk, DiskFile
 from journal.errors import NodeFatal
 from journal.event import FIRST_ORDERED_ID
+from journal.invariants import Check, checked_by
 from journal.log.segment import ForgivingReader
 
 logger = logging.getLogger(__name__)
@@ -103,6 +104,13 @@ class TransactionIds:
         """Return the timestamp (µs) of the newest id."""
         return self._last_us
 
+    def _check_next(self) -> Check:
+        last_before_us = self._last_us
+        txid = yield
+        assert txid >> NODE_BITS > last_before_us, "an id would be used twice"
+        assert self._reserve is None or txid >> NODE_BITS <= self._reserved_us, "a restart could use the id again"
+
+    @checked_by(_check_next)
     def next(self) -> int:
         """Return a new id of at most 63 bits. Errors from `reserve` propagate."""
         # Ids increase even if the clock stands still or goes back.

@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 from journal.environment import WallClock
 from journal.event import Outcome, Verdict
+from journal.invariants import Check, checked_by
 from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Post
 from journal.raft.messages import ReadAnswer, ReadRequest
@@ -180,6 +181,11 @@ class ReadBarriers:
         elif not self._asked:
             self._for_clients = False
 
+    def _check_progressed(self) -> Check:
+        yield
+        assert not any(self._has_applied(term, index) for term, index, _ in self._waiting), "a read was not woken"
+
+    @checked_by(_check_progressed)
     def progressed(self) -> None:
         """Release the reads whose index has now been applied."""
         if not self._waiting:
@@ -278,6 +284,15 @@ class ReadBarriers:
         if self._collecting and len(self._outstanding) < OUTSTANDING_MAX:
             self._ask()
 
+    def _check_ask(self, *, of_leader: bool = False) -> Check:
+        assert len(self._outstanding) < OUTSTANDING_MAX
+        number_before, collected = self._number, {id(waiter) for waiter in self._collecting}
+        yield
+        numbers = [number for number, waiter in self._asked if id(waiter) in collected]
+        assert all(number > number_before for number in numbers), "a read has joined a request that left before it"
+        assert len(numbers) + len(self._collecting) == len(collected), "a read was lost, or would be answered twice"
+
+    @checked_by(_check_ask)
     def _ask(self, *, of_leader: bool = False) -> None:
         """Send a request for all collected reads: to a holder in this region if possible, and else to the leader."""
         self._number += 1
@@ -384,6 +399,15 @@ class ReadBarriers:
                 if question.asked <= confirmed:
                     question.answer(target, "")
 
+    def _check_answer(self, number: int, index: int, refused: str) -> Check:
+        consensus = self._consensus
+        assert bool(index) != bool(refused), "an answer has either an index or a reason"
+        if index and consensus.is_leader:
+            assert consensus.has_committed_in_term, "the leader does not know yet what is committed"
+            assert index >= consensus.committed_index, "the read could miss a commit"
+        yield
+
+    @checked_by(_check_answer)
     def _answer(self, number: int, index: int, refused: str) -> ReadAnswer:
         return ReadAnswer(number, index, refused, self._consensus.raftCurrentTerm)
 

@@ -19,6 +19,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import pairwise
+
+from journal.invariants import Check, checked_by
 
 PROMISES_MAX = 1024
 
@@ -35,6 +38,14 @@ class ClosedTimestamp:
         self._promises: deque[tuple[int, int]] = deque()  # (index, timestamp), with increasing timestamps
         self.closed_us = 0
 
+    def _check_promised(self, index: int, closed_us: int) -> Check:
+        before_us = self.closed_us
+        yield
+        assert self.closed_us >= before_us, "the closed timestamp has gone back"
+        assert self.closed_us == before_us or index <= self._applied(), "events at or below it may still come"
+        assert all(earlier < later for (_, earlier), (_, later) in pairwise(self._promises))
+
+    @checked_by(_check_promised)
     def promised(self, index: int, closed_us: int) -> None:
         """Record the leader's promise that no event after Raft entry `index` has a commit timestamp <= `closed_us`."""
         if closed_us <= self.closed_us:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
 from journal.event import RELATION_BYTES, Outcome, Verdict
+from journal.invariants import Check, checked_by
 
 ReadCallback = Callable[[Verdict | None], None]
 """Receives None if the read may proceed, or a Verdict (such as NOT_LEADER) with the reason for rejecting it."""
@@ -82,6 +83,14 @@ class InFlight:
         for key in keys:
             insort(self._keys, (key, self._number))
 
+    def _check_finish(self, snapshot: int, *, is_exact: bool = True) -> Check:
+        assert self.entries[0].snapshot is None, "an entry would finish twice"
+        assert self.entries[0].number + len(self.entries) - 1 == self._number, "the entries in flight have a gap"
+        assert snapshot >= self.snapshot, "a later entry would have an earlier snapshot"
+        yield
+        assert self.entries or not self._keys, "a key has outlived its entry"
+
+    @checked_by(_check_finish)
     def finish(self, snapshot: int, *, is_exact: bool = True) -> None:
         """Remove the first entry, which the storage view has at `snapshot`, and wake the reads that wait for it."""
         entry = self.entries.popleft()

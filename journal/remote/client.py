@@ -82,11 +82,14 @@ class JournalClient:
         self._links = links = Links(endpoint, self.lifetime, members)
         self._receiver = receiver = FeedReceiver(endpoint, self.lifetime, links)
         self._commits = Commits(self.lifetime, links, receiver, self.clock)
+
         self._reads: list[_Read] = []  # waiting for the next BARRIER request
-        self._barriers_count = 0
+        self._barriers_count = 0  # of the barriers in flight
         self._mirror: InFlightMirror | None = None
+
         self.propose, self.propose_large = self._commits.propose, self._commits.propose_large
         links.on_change, links.on_status, links.on_tick = self._on_change, receiver.on_status, receiver.on_tick
+        # This node has no vote on the time, and follows its member.
         links.on_time = lambda reading: self.clock.judge([reading], is_voter=False)
         endpoint.serve(messages.BARRIER, self._serve_barrier)
 
@@ -105,6 +108,8 @@ class JournalClient:
         began = lifetime.loop.time()
         try:
             channel = await self._connected(timeout_seconds)
+
+            # The first member to answer may be far away. Those whose first attempt is still open may be nearer.
             while (  # noqa: ASYNC110 - usually ends immediately
                 (links.channel or channel).region != self.endpoint.region
                 and any(not (link.is_ready or link.problem) for link in links.all.values())
@@ -127,7 +132,10 @@ class JournalClient:
         self._receiver.stop()
 
     def _on_change(self, former: Channel | None, channel: Channel) -> None:
+        """Move the feed to the member that has become the current one."""
         logger.info("using the journal member %s", channel.name)
+
+        # The former channel may stay open for its pending requests, but must no longer carry the feed.
         if former is not None:
             former.send(messages.UNFOLLOW, 0)
         self._receiver.relays.close()  # a relay confirms barriers only for the receivers of its own member
@@ -184,6 +192,7 @@ class JournalClient:
         return [] if self._links.status is None else self._links.status.doubtful_periods
 
     async def _connected(self, timeout_seconds: float) -> Channel:
+        """Wait for a channel to a member that is ready and has this node's history. Raises ConnectionError."""
         links, loop = self._links, self.lifetime.loop
         deadline = loop.time() + timeout_seconds
         while (channel := self._receiver.channel) is None:
@@ -226,12 +235,16 @@ class JournalClient:
         """
         if after is None:
             after, commit_ts = self.status.position, self.status.commit_ts
+
+        # The adjudicator must see every batch before the subscriber does, and starts at the same event.
         if self._predicts:
             if commit_ts is None and after:
                 raise ValueError("a client that predicts conflicts needs the commit timestamp of its position")
             self.adjudicator.follow_from(after, commit_ts or 0, self.status.bulk_keys_max)
             self._commits.adjudicator = self.adjudicator
             subscriber = partial(self._restore, subscriber)
+
+        # Staged rows bypass the subscriber, so the adjudicator would miss their keys.
         early = early if rows and not self._predicts else None
         self._receiver.subscribe(subscriber, after, commit_ts, early, address, has_rows=rows)
 
@@ -254,10 +267,14 @@ class JournalClient:
         self._receiver.observe(observer)
 
     def _restore(self, subscriber: Subscriber, events: list[Event]) -> None:
-        if (proposed := self._commits.proposed) and not self._receiver.interest.has_values:
+        """Pass a batch to the adjudicator and the subscriber, with the withheld values of this node's own commits."""
+        # The session that has written a row is likely to read it again, and its proposal still has the value.
+        proposed = self._commits.proposed
+        if proposed and not self._receiver.interest.has_values:
             for event in events:
                 if event.txid in proposed and not (event.more or event.part):
                     event.writes = decode_proposal(proposed[event.txid]).writes
+
         self.adjudicator.restore(events)  # first, because the subscriber hands out the new snapshot
         subscriber(events)
 
@@ -275,9 +292,10 @@ class JournalClient:
         while self.frontier.position < position:
             if not self.lifetime.running:
                 raise self.lifetime.failed.result() if self.lifetime.failed.done() else BorealError("the node stopped")
-            await self._wait(position)
+            await self._wait(position)  # It also ends when the feed stalls, which is no reason to give up here.
 
     async def _wait(self, position: int) -> bool:
+        """Wait for a position that the subscriber lacks. Return False if the feed stalls or stops first."""
         return await result_of(partial(self._receiver.wait, position))
 
     async def reaches(self, position: int, channel: Channel | None = None) -> bool:
@@ -308,6 +326,7 @@ class JournalClient:
             EventsUnavailable: No member has the events after that position any more.
             ConnectionError: No member could be reached for ten seconds.
         """
+        # A member knows the timestamp of the event before its oldest, so it needs to have only the next position.
         found = await self._receiver.ask(
             position + 1, messages.COMMIT_TS, position, lambda found: found != messages.REMOVED
         )
@@ -328,12 +347,14 @@ class JournalClient:
 
     async def resolve(self, txid: int, *, fences: bool = True) -> TransactionStatus:
         """Return the outcome of a transaction. With `fences`, an undecided one can then no longer commit."""
-        if txid in self._commits.undecided:
+        if txid in self._commits.undecided:  # A fence could abort a transaction whose verdict is on its way.
             return TransactionStatus.PENDING
         try:
             status, position = await self._receiver.ask(None, messages.RESOLVE, (txid, fences))
         except ConnectionError:
             return TransactionStatus.UNKNOWN
+
+        # After COMMITTED, the caller must be able to read what the transaction wrote.
         return status if await self.reaches(position) else TransactionStatus.UNKNOWN
 
     # ---- strong reads -----------------------------------------------------------------------------------------------
@@ -352,6 +373,8 @@ class JournalClient:
         if len(self._reads) >= WAITERS_MAX:
             loop.call_soon(callback, Verdict(Outcome.OVERLOADED, reason=f"{WAITERS_MAX} reads are waiting"))
             return
+
+        # The first read of a group schedules its request. The list itself identifies the group.
         if not self._reads:
             if self._barriers_count:
                 loop.call_later(SPACING_SECONDS, self._start_barrier, self._reads)
@@ -369,36 +392,46 @@ class JournalClient:
         self.barrier(lambda refusal: reply(Confirmed(refusal, self.frontier.position, self._receiver.closed_us)))
 
     def _start_barrier(self, reads: list[_Read]) -> None:
-        if reads is self._reads and reads:
-            self._reads = []
-            self._barriers_count += 1
-            deadline = float("inf")  # until the first failure, because a busy member may take long to answer
-            if (
-                (relay := self._links.relay) is None
-                or (member := self._receiver.channel) is None
-                or self._by_key(reads)
-            ):
-                self._ask_barrier(reads, deadline)
-            else:
-                done = partial(self._on_barrier, reads, deadline, member)
-                self._receiver.relays.ask_barrier(relay, done, partial(self._ask_barrier, reads, deadline))
+        """Send the request for a group of reads, to the relay or to the member."""
+        # The end of an earlier barrier may have started this group before its timer.
+        if reads is not self._reads or not reads:
+            return
+
+        # Reads that arrive from now on need a later request, because this one may miss commits that precede them.
+        self._reads = []
+        self._barriers_count += 1
+        deadline = float("inf")  # until the first failure, because a busy member may take long to answer
+
+        # A relay spares the member, but only the member knows the keys of the commits in flight.
+        relay = self._links.relay
+        member = None if relay is None else self._receiver.channel
+        if relay is None or member is None or self._by_key(reads):
+            self._ask_barrier(reads, deadline)
+        else:
+            done = partial(self._on_barrier, reads, deadline, member)
+            self._receiver.relays.ask_barrier(relay, done, partial(self._ask_barrier, reads, deadline))
 
     def _by_key(self, reads: list[_Read]) -> bool:
+        """Check whether some of the reads can wait by key, and commits stay in flight long enough for that to pay."""
         return self.status.has_holders and any(accept for _, accept in reads)
 
     def _ask_barrier(self, reads: list[_Read], deadline: float) -> None:
+        """Ask the current member to confirm the reads. Having none counts as a failed attempt."""
         channel = self._receiver.channel
         done = partial(self._on_barrier, reads, deadline, channel)
         if channel is None:
             done(None)
             return
+
+        # The numbers of entries in flight are those of one member, so a mirror serves only one channel.
         if self._by_key(reads):
-            if (mirror := self._mirror) is None or mirror.channel is not channel or mirror.is_lost:
+            mirror = self._mirror
+            if mirror is None or mirror.channel is not channel or mirror.is_lost:
                 mirror = self._mirror = InFlightMirror(self, channel)
             channel.request(messages.BARRIER_BY_KEY, mirror.known, partial(done, mirror=mirror))
         else:
             channel.request(messages.BARRIER, 0, done)
-        channel.flush()
+        channel.flush()  # Statements are waiting, so the request does not wait for other messages.
 
     def _on_barrier(
         self,
@@ -408,18 +441,31 @@ class JournalClient:
         reply: Confirmed | None,
         mirror: InFlightMirror | None = None,
     ) -> None:
+        """Handle the reply to a barrier: ask again, or release the reads once this node has the reply's position.
+
+        `reply` is None if the request was lost. `deadline` ends the retries, in event loop time.
+        """
         loop, links = self.lifetime.loop, self._links
+
+        # A mirror that is lost lacks keys which the member takes to be known, so the reply is of no use.
         if reply is None or (mirror is not None and mirror.is_lost):
             reply = Confirmed(Verdict(Outcome.NOT_LEADER, reason=links.problems))
         refusal, position = reply.refusal, reply.position
+
+        # A refusal is retried for as long as a failover takes. If no member has been ready for that long already, the
+        # reads fail at once.
         has_time = links.lost_ticks * TICK_SECONDS < LEADER_SECONDS_MAX and self.lifetime.running
         if refusal is not None and has_time and loop.time() < deadline:
             links.refresh()
             loop.call_later(RETRY_SECONDS, self._ask_barrier, reads, min(deadline, loop.time() + LEADER_SECONDS_MAX))
             return
+
+        # This barrier has ended, so the reads that have collected meanwhile need not wait for their timer.
         last = None if mirror is None else mirror.take(reply)
         self._barriers_count -= 1
         self._start_barrier(self._reads)
+
+        # The member has the commits, but this node's subscriber must have them too.
         if refusal is not None or self._receiver.expect(channel, position, reply.closed_us):
             self._release(reads, refusal, last)
         else:
@@ -429,12 +475,16 @@ class JournalClient:
             )
 
     def _release(self, reads: list[_Read], refusal: Verdict | None, last: Entry | None) -> None:
+        """Answer the reads of one barrier. `last` is the last entry that is still in flight, if there is one."""
         for callback, accept in reads:
+            # A reader that cannot wait by key waits for the entries themselves.
             if last is not None and refusal is None:
                 if accept is None:
                     last.owner.wait(last, callback)
                     continue
                 accept(last)
+
+            # One session's failure must not keep the other reads waiting.
             try:
                 callback(refusal)
             except Exception as error:

@@ -30,6 +30,7 @@ from journal.channel import Channel, Kind, encode
 from journal.clock import HybridClock
 from journal.errors import NodeFatal
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_writes, encode_proposal
+from journal.invariants import Check, checked_by
 from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback
 from journal.raft.forwarding import REFUSALS
@@ -55,7 +56,9 @@ FRAGMENTS_PER_REQUEST = 4
 
 
 _INCONCLUSIVE = frozenset({Outcome.TOO_OLD, Outcome.MALFORMED})
+"""Verdicts that a repeated proposal can get although its first attempt has committed."""
 _FINAL = frozenset(Outcome) - REFUSALS - {Outcome.UNKNOWN}
+"""Verdicts that are not worth another attempt."""
 _STOPPED = Verdict(Outcome.NOT_LEADER, reason="this node is stopping")
 _LOST = Verdict(Outcome.UNKNOWN, reason="the connection to the journal was lost before this node learned the outcome")
 
@@ -107,6 +110,7 @@ class Commits:
             self.request(messages.PROPOSE, proposal.txid, data, callback)
 
     async def _propose_in_fragments(self, proposal: Proposal, status: Status, callback: Callback) -> None:
+        """Commit a proposal that exceeds one Raft entry as a large transaction."""
         large = self._begin_large(proposal, status)
         await large.add(proposal.writes, proposal.locks)
         self._call(callback, await large.commit(msgspec.structs.replace(proposal, writes=[], locks=[])))
@@ -119,6 +123,7 @@ class Commits:
         return await self._begin_large(header, status).run(header, chunks)
 
     def _begin_large(self, header: Proposal, status: Status) -> LargeTransaction:
+        """Start a large transaction with the limits that the member has reported."""
         sender = _FragmentSender(self, header.txid, status)
         return LargeTransaction(
             sender, header.txid, header.snapshot, status.transaction_bytes_max, status.bulk_keys_max
@@ -128,11 +133,12 @@ class Commits:
         """Send an encoded PROPOSE or STAGE request until it has a verdict."""
         self.undecided[txid] = self.undecided.get(txid, 0) + 1
         self.bytes_count += len(data)
-        if kind is messages.PROPOSE:
+        if kind is messages.PROPOSE:  # `JournalClient` takes withheld values from it.
             self.proposed[txid] = data
         self._send(_Request(kind, txid, msgspec.Raw(data), callback))
 
     def _send(self, request: _Request) -> None:
+        """Make one attempt at the current member. Having none counts as a refusal, which may be retried."""
         channel = self._receiver.channel
         if channel is not None:
             channel.request(request.kind, request.data, partial(self._on_reply, request, channel))
@@ -141,47 +147,68 @@ class Commits:
             self.lifetime.loop.call_soon(self._retry, request, refusal)
 
     def _on_reply(self, request: _Request, channel: Channel, reply: Decided | None) -> None:
+        """Handle the result of one attempt. `reply` is None if the channel was lost, which leaves it in doubt."""
         verdict, position = (_LOST, 0) if reply is None else (reply.verdict, reply.position)
         outcome = verdict.outcome
         if outcome not in _FINAL:
             request.is_in_doubt |= outcome is Outcome.UNKNOWN
             self._retry(request, verdict)
         elif request.is_in_doubt and outcome in _INCONCLUSIVE:
-            self._answer(request, _LOST)
+            self._answer(request, _LOST)  # The verdict is about this attempt, and says nothing of the earlier one.
         elif self._receiver.expect(channel, position):
             self._answer(request, verdict)
         else:
+            # The verdict has overtaken its events. A session must see its own commit, and a retry that of the winner.
             self._receiver.wait(position, partial(self._on_waited, request, verdict))
 
     def _on_waited(self, request: _Request, verdict: Verdict, is_reached: bool) -> None:
+        """Pass on a verdict after the wait for its events, or UNKNOWN if it is a commit that this node cannot show."""
+        # A rejection has position 0, so it is passed on even if the feed has stalled.
         has_event = is_reached or verdict.position <= self._receiver.frontier.position
         self._answer(request, verdict if has_event else _LOST)
 
     def _retry(self, request: _Request, verdict: Verdict) -> None:
+        """Repeat a request that got no final verdict, or give up and answer it."""
         now = self.lifetime.loop.time()
         if request.failed_at is None:
             request.failed_at = now
         seconds = now - request.failed_at
+
+        # Once an attempt may have been ordered, no refusal is the truth any more, and only a repetition can find that
+        # out. Otherwise only NOT_LEADER is retried, and the time that the client has been without a member counts too.
         if request.is_in_doubt:
             verdict, retries = _LOST, seconds < IN_DOUBT_SECONDS_MAX
         else:
             seconds = max(seconds, self.links.lost_ticks * TICK_SECONDS)
             retries = verdict.outcome is Outcome.NOT_LEADER and seconds < LEADER_SECONDS_MAX
+
         if retries and self.lifetime.running:
             self.links.refresh()
             self.lifetime.loop.call_later(RETRY_SECONDS, self._send, request)
         else:
             self._answer(request, verdict)
 
+    def _check_answer(self, request: _Request, verdict: Verdict) -> Check:
+        assert request.txid in self.undecided, "a request would be answered twice"
+        assert not (request.is_in_doubt and verdict.outcome in REFUSALS), "an earlier attempt may have committed"
+        assert self._receiver.has(verdict.position), "COMMITTED would precede the event"
+        yield
+        assert bool(self.undecided) == bool(self.bytes_count), "the size of the requests is miscounted"
+        assert self.undecided or not self.proposed, "a proposal has outlived its request"
+
+    @checked_by(_check_answer)
     def _answer(self, request: _Request, verdict: Verdict) -> None:
+        """End a request: release what it holds, and pass its verdict on."""
         self.bytes_count -= len(request.data)
-        if (count := self.undecided.pop(request.txid)) > 1:
+        count = self.undecided.pop(request.txid)
+        if count > 1:
             self.undecided[request.txid] = count - 1
         else:
             self.proposed.pop(request.txid, None)
         self._call(request.callback, verdict)
 
     def _call(self, callback: Callback, verdict: Verdict) -> None:
+        """Call a proposer's callback. Its failure concerns one session, and must not break the channel."""
         try:
             callback(verdict)
         except Exception as error:
@@ -189,6 +216,7 @@ class Commits:
 
 
 def _not_kept(index: int) -> Fragment:
+    """Stand in for the Raft log, from which only a member can read a fragment again."""
     raise NodeFatal("the keys of a large transaction were not kept")
 
 
@@ -220,13 +248,18 @@ class _FragmentSender:
 
     async def enqueue_fragment(self, fragment: Fragment, refused: Callback) -> Verdict | None:
         """Queue a fragment and wait until there is room for the next. Return the refusal of any earlier one."""
+        # The keys are kept for `renewed`, unless there is no adjudicator, or they are too many to check one by one. A
+        # fragment has no Raft index here.
         staged = self._staged
         if self._commits.adjudicator is None or staged.keys_count + fragment.keys_count > self._bulk_keys_max:
             staged.add(0, fragment)
             staged.forget_keys()
         else:
             writes = decode_writes(fragment.packed) if fragment.keys_count else []
-            staged.add(0, fragment, [write for write in writes if STRENGTH[write[2]]])
+            checked_writes = [(key, value, kind) for key, value, kind in writes if STRENGTH[kind]]
+            staged.add(0, fragment, checked_writes)
+
+        # The caller prepares the next request while one is in flight. Half of the byte limit is left to small commits.
         self._queued.append(fragment)
         self._send()
         await self._while_sending(
@@ -235,19 +268,25 @@ class _FragmentSender:
         return self._refusal
 
     async def _while_sending(self, condition: Callable[[], bool] = lambda: True) -> None:
+        """Wait until no request is in flight, or `condition` has become false."""
         while self._is_sending and condition():
             self._answered.clear()
             await self._answered.wait()
 
     def _send(self) -> None:
+        """Send the queued fragments as one request, unless one is in flight or the transaction has been refused."""
         if self._queued and not self._is_sending and self._refusal is None:
             fragments, self._queued, self._is_sending = self._queued, [], True
             self._commits.request(messages.STAGE, self._txid, encode(fragments), self._on_verdict)
 
     def _on_verdict(self, verdict: Verdict) -> None:
+        """Handle the verdict of a STAGE request, and continue with what has waited for it."""
+        assert self._is_sending, "a request was answered twice"
         self._is_sending = False
         if not verdict.committed:  # without its proposal, the transaction certainly does not commit
             self._refusal = Verdict(Outcome.NOT_LEADER, reason=verdict.reason) if verdict is _LOST else verdict
+
+        # An ABANDON that had overtaken these fragments would have left them staged.
         if self._is_abandoned:
             self.abandon(self._txid)
         self._send()
@@ -256,7 +295,8 @@ class _FragmentSender:
     def abandon(self, txid: int) -> None:
         """Ask the members to discard the fragments, after those in flight. If that is lost, they expire."""
         self._queued, self._is_abandoned = [], True
-        if not self._is_sending and (channel := self._commits.links.channel) is not None:
+        channel = self._commits.links.channel
+        if not self._is_sending and channel is not None:
             channel.send(messages.ABANDON, txid)
 
     async def renewed(self, header: Proposal) -> int:
@@ -269,12 +309,15 @@ class _FragmentSender:
 
     async def submit(self, proposal: Proposal) -> Verdict:
         """Submit the transaction's proposal and wait for its verdict."""
+        assert not self._is_sending, "the proposal could overtake its fragments"
         verdict, data = self._refusal, encode_proposal(proposal)
         if verdict is None:
             decided: asyncio.Future[Verdict] = result_of(
                 partial(self._commits.request, messages.PROPOSE, self._txid, data)
             )
             verdict = await decided
+
+        # A proposal in the log drops its fragments, whatever the verdict. A refused one may never have got there.
         if proposal.fragments and (verdict.outcome in REFUSALS or verdict.outcome is Outcome.TOO_LARGE):
             self.abandon(self._txid)
         return verdict

@@ -30,18 +30,24 @@ class InFlightServer:
     def __init__(self, replica: Replica, endpoint: Endpoint, confirmed: Callable[[Verdict | None], Confirmed]) -> None:
         self._replica = replica
         self._confirmed = confirmed
-        self._reported: dict[int, Entry] = {}
+        self._reported: dict[int, Entry] = {}  # by number, oldest first
         endpoint.serve(BARRIER_BY_KEY, self._on_barrier)
         endpoint.serve(FINISHED, self._on_finished)
 
     def _on_barrier(self, channel: Channel, known: int, reply: Reply) -> None:
+        """Confirm a read, and add the keys of the entries in flight after number `known`, which the gateway has."""
         accepted: list[Entry] = []
 
         def done(refusal: Verdict | None) -> None:
             answer = self._confirmed(refusal)
-            if accepted and (last := accepted[0]).snapshot is None:
+
+            # The entry may have been applied since it was accepted. The position in the answer then covers it.
+            last = accepted[0] if accepted else None
+            if last is not None and last.snapshot is None:
                 new = [each for each in last.owner.entries if known < each.number <= last.number]
                 answer.last, answer.keys = last.number, [key for each in new for key in each.keys]
+
+                # The gateway will ask for its snapshot, possibly after it has left the entries in flight.
                 self._reported[last.number] = last
                 if len(self._reported) > 4 * ENTRIES_MAX:
                     del self._reported[next(iter(self._reported))]
@@ -50,6 +56,10 @@ class InFlightServer:
         self._replica.reads.barrier(done, accept=accepted.append)
 
     def _on_finished(self, channel: Channel, numbers: list[int], reply: Reply) -> None:
+        """Reply with the snapshots of the leading entries that have finished, as soon as the first has.
+
+        An empty list tells the gateway that this member cannot say: the entry is forgotten, inexact or too slow.
+        """
         entries = [self._reported.get(number) for number in numbers]
 
         def done(_: Verdict | None) -> None:
@@ -97,6 +107,8 @@ class InFlightMirror:
     def take(self, reply: Confirmed) -> Entry | None:
         """Add the keys in a barrier's reply. Return the last entry in flight, or None if the readers need none."""
         entries = self._in_flight.entries
+
+        # All new keys form one entry here. `_follow` runs for as long as there are entries, and starts after this call.
         if reply.last > self.known:
             if not entries:
                 self._client.lifetime.spawn(self._follow())
@@ -105,14 +117,19 @@ class InFlightMirror:
         return entries[-1] if reply.last and entries else None
 
     async def _follow(self) -> None:
+        """Finish the entries as the member reports their snapshots, or by a barrier if it stops doing so."""
         client, in_flight = self._client, self._in_flight
         with contextlib.suppress(ConnectionError):  # handled below, like any other loss
             while 0 < len(in_flight.entries) <= ENTRIES_MAX:
                 snapshots, position = await self.channel.call(FINISHED, [each.source for each in in_flight.entries])
+
+                # Readers may use a snapshot only when this node has its events.
                 if not (snapshots and await client.reaches(position, self.channel)):
                     break
                 for snapshot in snapshots:
                     in_flight.finish(snapshot)
+
+        # Any entries that are left have no exact snapshot. The state after a new barrier includes those that committed.
         self.is_lost = bool(in_flight.entries)
         while in_flight.entries and client.lifetime.running:
             if await result_of(client.barrier) is None:

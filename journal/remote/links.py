@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
+from typing import NamedTuple
 
 from journal.channel import Channel, Endpoint
 from journal.configuration import Peer
@@ -33,8 +34,20 @@ RELAYED_TICKS = 2
 """For how many ticks a status from the relay replaces a request."""
 
 _STANDBY_TICKS = 5
+"""Interval at which all members are asked for their status, so that a successor is known in advance."""
 _RELAYED_STANDBY_TICKS = 25
+_RECONNECT_STEP_SECONDS = 0.05
 _RECONNECT_SECONDS_MAX = 0.5
+
+
+class _Rank(NamedTuple):
+    """How little a member is preferred. The fields are compared in this order, and the lowest rank wins."""
+
+    is_other_node: bool
+    is_other_region: bool
+    is_standby: bool
+    is_leader: bool
+    name: str
 
 
 class Link:
@@ -53,7 +66,7 @@ class Link:
         self.channel: Channel | None = None
         self.status: Status | None = None
         self.problem = ""
-        self.unanswered_ticks: int | None = None
+        self.unanswered_ticks: int | None = None  # None while no request for the status is open.
 
     @property
     def is_ready(self) -> bool:
@@ -133,23 +146,23 @@ class Links:
     def best(self, position: int | None) -> Channel | None:
         """Return the channel to the preferred ready member whose event log begins at or before `position`."""
         own = self._endpoint
-        ready = [
-            (
-                link.name != own.name,
-                link.channel.region != own.region,
-                link.status.is_standby,
-                link.status.leader == link.name,
-                link.name,
-                link.channel,
-            )
-            for link in self.all.values()
-            if link.is_ready and link.channel and link.status
-            if position is None or link.status.first_position <= position
-        ]
-        return min(ready)[-1] if ready else None
+        ranked: list[tuple[_Rank, Channel]] = []
+        for link in self.all.values():
+            channel, status = link.channel, link.status
+            if link.is_ready and channel and status and (position is None or status.first_position <= position):
+                is_leader = status.leader == link.name
+                rank = _Rank(
+                    link.name != own.name, channel.region != own.region, status.is_standby, is_leader, link.name
+                )
+                ranked.append((rank, channel))
+        if not ranked:
+            return None
+        _, preferred = min(ranked)  # Names differ, so channels are never compared.
+        return preferred
 
     def is_removed(self, position: int) -> bool:
         """Check whether members are ready, and none that can be reached has `position` any more."""
+        # A member without a status counts only once an attempt has failed. Until then it may have the position.
         return self.is_ready and all(
             link.status.first_position > position if link.status else link.problem for link in self.all.values()
         )
@@ -162,7 +175,9 @@ class Links:
     def take_relayed(self, relay: Channel, status: Status) -> None:
         """Adopt a status of the current member that came from a relay, unless a later one has arrived first."""
         link = self._current
-        if link and (known := link.status) and (known.position, known.closed_us) <= (status.position, status.closed_us):
+        if link is None or link.status is None:
+            return
+        if (link.status.position, link.status.closed_us) <= (status.position, status.closed_us):
             self._relay, self._relayed_tick = relay, self._ticks
             self._take(link, status)
 
@@ -171,6 +186,7 @@ class Links:
         link.task = self._lifetime.spawn(self._keep_connected(link))
 
     async def _keep_connected(self, link: Link) -> None:
+        """Connect to a member again and again, until the link is canceled."""
         for attempt in count():
             try:
                 channel = await self._endpoint.connect(link.peer, is_standing=True)
@@ -178,12 +194,15 @@ class Links:
                 link.problem = str(error) or type(error).__name__
             else:
                 await self._use(link, channel)
+
+                # Another member takes over at once. The last statuses may be a second old, so all are asked again.
                 link.channel, link.status, link.problem = None, None, "the connection was lost"
                 self._choose()
                 self.refresh()
-            await asyncio.sleep(min(0.05 * (attempt + 1), _RECONNECT_SECONDS_MAX))
+            await asyncio.sleep(min(_RECONNECT_STEP_SECONDS * (attempt + 1), _RECONNECT_SECONDS_MAX))
 
     async def _use(self, link: Link, channel: Channel) -> None:
+        """Make `channel` the link's channel until it closes. Cancellation closes it."""
         closed = asyncio.Event()
         channel.on_closed.append(lambda _: closed.set())
         link.channel, link.unanswered_ticks = channel, None
@@ -194,28 +213,41 @@ class Links:
             channel.close()
 
     def _ask(self, link: Link) -> None:
+        """Ask a member for its status, unless a request is open. `_tick` counts how long that takes."""
         if link.channel is not None and link.unanswered_ticks is None:
             link.unanswered_ticks = 0
             asked_at = self._endpoint.environment.clock.monotonic()
             link.channel.request(STATUS, 0, partial(self._on_status, link, asked_at))
 
     def _on_status(self, link: Link, asked_at: float, status: Status | None) -> None:
+        """Handle the reply to `_ask`, which is None if the request was lost."""
         link.unanswered_ticks = None
         self._take(link, status)
+
+        # Only a direct reply gives a clock reading, because its round trip bounds the error.
         if status is not None and status.trusted_us and link.channel is self.channel:
             now = self._endpoint.environment.clock.monotonic()
             self.on_time(timed_reading(status.trusted_us, status.trusted_us, asked_at, now))
 
     def _take(self, link: Link, status: Status | None) -> None:
+        """Record a member's status, and choose the current member again."""
         link.status = status
         if status is None or not self._lifetime.running:
             link.problem = "it does not answer"
             return
-        link.problem = "it is stopping" if status.is_stopping else "" if status.is_ready else "it has no quorum"
+        if status.is_stopping:
+            link.problem = "it is stopping"
+        elif not status.is_ready:
+            link.problem = "it has no quorum"
+        else:
+            link.problem = ""
+
         self._choose()
         if link.channel is self.channel:
             self.status = status
             self.on_status(status)
+
+        # Members may disagree about the membership, so the others are believed only while the current one is not ready.
         if link.channel is self.channel or not self.is_ready:
             self._learn(link, status)
 
@@ -226,13 +258,21 @@ class Links:
             if name not in self.all:
                 self._add(peer)
             self.all[name].peer = peer
-        for name in [name for name in self.all if status.is_ready and name not in peers and name != source.name]:
-            self.all.pop(name).task.cancel()
+
+        # The source stays even if it does not list itself, because its channel is in use.
+        if status.is_ready:
+            removed = [name for name in self.all if name not in peers and name != source.name]
+            for name in removed:
+                self.all.pop(name).task.cancel()
 
     def _choose(self) -> None:
+        """Make the preferred ready member the current one. If none is ready, the current one stays."""
+        # If no member has the wanted position, any will do, so that the receiver can find that out and stop.
         channel = self.best(self.wanted()) or self.best(None)
         if channel is None or channel is self.channel:
             return
+
+        # A member that is stopping, or merely less preferred, still answers the requests that it has.
         former, left = self.channel, self._current
         has_failed = not self.is_ready and not (left and left.status and left.status.is_stopping)
         self.channel, self._current, self.lost_ticks = channel, self.all[channel.name], 0
@@ -242,8 +282,11 @@ class Links:
         self.on_change(former, channel)
 
     def _tick(self) -> None:
+        """Count the silence of the members, and ask for the statuses that are due."""
         self._lifetime.later(TICK_SECONDS, self._tick)
         self._ticks += 1
+
+        # Silence is counted in ticks, not in seconds, so that a pause of this process is not blamed on the members.
         for link in self.all.values():
             if link.unanswered_ticks is not None:
                 link.unanswered_ticks += 1
@@ -251,6 +294,9 @@ class Links:
                     link.problem = "it does not answer"
         self._choose()
         self.lost_ticks = 0 if self.is_ready else self.lost_ticks + 1
+
+        # All members are asked now and then, or in every tick while none is ready. The current one is asked in every
+        # tick, unless a relay passes its status on.
         standby_ticks = _STANDBY_TICKS if self.relay is None else _RELAYED_STANDBY_TICKS
         if self.lost_ticks or self._ticks - self._refreshed_tick >= standby_ticks:
             self._refreshed_tick = self._ticks

@@ -58,8 +58,10 @@ class MemberPort:
         self._lifetime = replica.lifetime
         self._machine = replica.machine
         self._tasks_count = 0
-        self._is_confirmed = False
+        self._is_confirmed = False  # Whether the last probe showed that this member keeps up with the leader.
         self._probed_at = 0.0
+
+        # Each of these registers its own requests with the endpoint.
         self.feed = FeedServer(replica, endpoint, self._ask_quorum)
         LogServer(replica, endpoint)
         InFlightServer(replica, endpoint, self._confirmed)
@@ -72,6 +74,7 @@ class MemberPort:
         replica.transport.on_channel = self._accept
 
     async def _accept(self, hello: Hello, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
+        """Accept a client's channel, or tell the client why not, so that it can report the reason."""
         endpoint = self._endpoint
         if len(endpoint.channels) < CHANNELS_MAX:
             await endpoint.accept(hello, reader, writer)
@@ -81,6 +84,7 @@ class MemberPort:
     # ---- status and barriers ----------------------------------------------------------------------------------------
 
     def _ask_quorum(self, callback: ReadCallback, *, for_client: bool = False) -> None:
+        """Call back once this member has every commit that has been acknowledged anywhere, or with a refusal."""
         if self._is_alone():
             callback(None)
         else:
@@ -91,18 +95,24 @@ class MemberPort:
         return self._lifetime.running and self._replica.membership.is_alone
 
     def _has_leader(self) -> bool:
+        """Check whether this member can get a proposal ordered now, as far as it can tell without asking."""
         replica = self._replica
         consensus = replica.consensus
         if not self._lifetime.running or self._lifetime.draining or replica.applier.is_suspended:
             return False
+
+        # A leader without its lease, or one that has been silent for an election timeout, may have been replaced.
         if consensus.is_leader:
             return consensus.has_lease
         return consensus.leader_name is not None and consensus.silence_seconds < consensus.timing.election_min
 
     def _on_status(self, channel: Channel, _: int, reply: Reply) -> None:
+        """Reply with this member's status, and probe now and then whether it is still ready."""
         # A barrier shows whether this member keeps up with the leader. One that is made for clients also has new
         # entries announced to this member, and applied here, without delay.
-        waits, now = not self._is_confirmed and self._has_leader(), self._lifetime.loop.time()
+        # A member that may have just become ready lets the reply wait for the probe, which saves the client a tick.
+        waits = not self._is_confirmed and self._has_leader()
+        now = self._lifetime.loop.time()
 
         def probed(refusal: Verdict | None) -> None:
             self._is_confirmed = refusal is None and self._lifetime.loop.time() - now < _LAG_SECONDS_MAX
@@ -110,11 +120,14 @@ class MemberPort:
                 reply(self._status())
 
         self.feed.heard(channel)
+
+        # All clients share the probes, so their number does not add to the leader's load.
         if waits or now - self._probed_at > _PROBE_SECONDS:
             self._probed_at = now
             self._ask_quorum(probed, for_client=bool(self.feed.receivers))
         if not waits:
-            reply(status := self._status())
+            status = self._status()
+            reply(status)
             self.feed.trees.announce(channel, self._endpoint.name, status)
 
     def _status(self) -> Status:
@@ -125,7 +138,7 @@ class MemberPort:
             self._lifetime.draining,
             replica.leader_name,
             *replica.frontier,
-            self._closed_us() if self.feed.receivers else 0,
+            self._closed_us() if self.feed.receivers else 0,  # Asking for it keeps an idle member active.
             replica.events.first_position,
             [
                 (each.peer, transport.region if each.name == replica.name else transport.region_of(each.name))
@@ -156,6 +169,8 @@ class MemberPort:
     # ---- proposals --------------------------------------------------------------------------------------------------
 
     def _on_propose(self, channel: Channel, proposal: Proposal, reply: Reply) -> None:
+        """Submit a client's proposal. The reply names the frontier, which the client must reach before it answers."""
+
         def answer(verdict: Verdict) -> None:
             reply(Decided(verdict, self._machine.frontier.position))
 
@@ -171,7 +186,7 @@ class MemberPort:
             reply((await self._replica.resolve(txid, fences=fences), self._machine.frontier.position))
 
         if not self._spawn(resolve()):
-            reply(None)
+            reply(None)  # The client repeats the request.
 
     def _spawn(self, work: Coroutine[None, None, None]) -> bool:
         """Run `work` in the background, or return False if there is too much such work."""
@@ -179,10 +194,10 @@ class MemberPort:
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks_count -= 1
             if not task.cancelled() and (error := task.exception()) is not None:
-                self._lifetime.fail(error)
+                self._lifetime.fail(error)  # Nothing awaits the task, so the error would be lost.
 
         if self._tasks_count >= TASKS_MAX or not self._lifetime.running:
-            work.close()
+            work.close()  # It will never be awaited.
             return False
         self._tasks_count += 1
         self._lifetime.spawn(work).add_done_callback(ended)
@@ -191,12 +206,13 @@ class MemberPort:
     # ---- large transactions -----------------------------------------------------------------------------------------
 
     def _on_stage(self, channel: Channel, fragments: list[Fragment], reply: Reply) -> None:
+        """Check a client's fragments, and order them in the background. Invalid ones raise ValidationError."""
         # Every member would stop at a fragment in the log that it cannot read.
         try:
             for each in fragments:
                 kinds = {kind for _, _, kind in decode_writes(each.packed)}
                 kinds |= {kind for _, kind in each.relations if kind != KEY_HASHES}
-                strengths_of(kinds | {kind for _, kind in each.locks})
+                strengths_of(kinds | {kind for _, kind in each.locks})  # It raises for an unknown kind.
                 if len(each.packed) > 2 * self._replica.settings.entry_bytes_max:
                     raise IndexError(f"it has {len(each.packed)} bytes")
             last = fragments[-1]
@@ -212,6 +228,8 @@ class MemberPort:
     async def _stage(self, fragments: list[Fragment], last: Fragment) -> Verdict:
         """Order consecutive fragments of one transaction, and wait until this member has applied them."""
         replica, txid = self._replica, last.txid
+
+        # The sender must not outrun the storage nodes, or they would have to fetch the rest during the commit.
         await self._until(lambda: self.feed.is_fetched(txid, fragments[0].number), STAGED_SECONDS_MAX)
         refusals: list[Verdict] = []
         route = replica.proposer.route()
@@ -220,16 +238,23 @@ class MemberPort:
             staged = self._machine.staging.get(txid)
             return staged is not None and staged.fragments_count > fragment.number
 
+        # A repeated request may contain fragments that are already in the log.
         for fragment in fragments:
             if not refusals and not is_applied(fragment):
                 fragment.sent_at = replica.proposer.now_us()  # expiry must not depend on the client's clock
-                if (refusal := await replica.proposer.enqueue_fragment(fragment, refusals.append)) is not None:
+                refusal = await replica.proposer.enqueue_fragment(fragment, refusals.append)
+                if refusal is not None:
                     return refusal
+
+        # Only applying the last fragment shows that all are in the log. After a change of route they may be lost, and
+        # NOT_LEADER makes the client send them again.
         await self._until(
             lambda: is_applied(last) or bool(refusals) or route != replica.proposer.route(),
             replica.settings.unknown_after_seconds,
         )
-        return _STAGED if is_applied(last) else refusals[0] if refusals else _LOST
+        if is_applied(last):
+            return _STAGED
+        return refusals[0] if refusals else _LOST
 
     async def _conclude(self, proposal: Proposal, answer: Callable[[Verdict], None]) -> None:
         """Propose a large transaction once the storage views have its rows, so that its event does not delay others."""
@@ -240,6 +265,7 @@ class MemberPort:
         replica.propose(proposal, answer)
 
     async def _until(self, condition: Callable[[], bool], seconds_max: float) -> None:
+        """Poll until `condition` holds, the replica stops or the time is up. The caller goes on in each case."""
         for _ in range(int(seconds_max / _POLL_SECONDS)):
             if not self._lifetime.running or condition():
                 return

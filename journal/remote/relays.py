@@ -33,6 +33,7 @@ from msgspec import Raw
 
 from journal.channel import Channel, Endpoint, Reply, encode
 from journal.configuration import Peer
+from journal.invariants import Check, checked_by
 from journal.remote.messages import (
     ADOPT,
     ATTACH,
@@ -92,6 +93,7 @@ class _Place:
         self.channel = channel
         self.interest = interest
         self.address = address
+        # Receivers with similar shares relay for each other.
         self.tree = channel.region, interest.ranges is None, interest.has_values
         self.relay: _Place | None = None
         self.below: list[_Place] = []
@@ -109,13 +111,27 @@ class RelayTrees:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._hot = HotKeys()
-        self._plan: tuple[Divider, list[tuple[Channel, Route]]] | None = None
+        self._plan: tuple[Divider, list[tuple[Channel, Route]]] | None = None  # None after any change of the trees
         self._divider = Divider({}, self._hot)
         self.places: dict[Channel, _Place] = {}
-        self.direct: dict[_Place, None] = {}
+        self.direct: dict[_Place, None] = {}  # a set that keeps its order
 
+    def _check_trees(self, *arguments: object) -> Check:
+        yield
+        assert all(self.places.get(place.channel) is place for place in self.direct), "a removed receiver is still fed"
+        for place in self.places.values():
+            assert len(place.below) <= FANOUT
+            assert all(each.relay is place for each in place.below), "a receiver is below two relays"
+            if place.relay is None:
+                assert place in self.direct, "nothing feeds this receiver"
+            else:
+                assert self.places.get(place.relay.channel) is place.relay, "the receiver's relay is gone"
+                assert place in place.relay.below, "the relay's route lacks this receiver"
+
+    @checked_by(_check_trees)
     def add(self, channel: Channel, interest: Interest, address: Peer | None) -> None:
         """Include a receiver in the deliveries from the next batch on, or change its interest."""
+        # Within its tree, a receiver keeps its place. Otherwise it starts directly below the member.
         new, known = _Place(channel, interest, address), self.places.get(channel)
         if known is not None and known.tree == new.tree:
             known.interest = interest
@@ -124,23 +140,32 @@ class RelayTrees:
             self.places[channel], self.direct[new] = new, None
         self._plan = None
 
+    @checked_by(_check_trees)
     def remove(self, channel: Channel) -> None:
         """Stop the deliveries to a receiver. The member feeds those below it until they have new places."""
-        if (place := self.places.pop(channel, None)) is not None:
+        place = self.places.pop(channel, None)
+        if place is not None:
             self._dissolve(place)
             del self.direct[place]
 
+    @checked_by(_check_trees)
     def check_relay(self, channel: Channel, name: str) -> None:
         """Take a receiver back unless it still listens to its relay. `name` is that of the one that it uses, or ""."""
         place = self.places.get(channel)
-        if place is not None and place not in self.direct and (relay := place.relay) and relay.channel.name != name:
+        if place is None or place in self.direct:
+            return
+
+        # The member cannot tell which of the two is at fault, or who else is affected. So it takes back the relay's
+        # whole subtree, and leaves both where they are for a while.
+        relay = place.relay
+        if relay is not None and relay.channel.name != name:
             logger.info("%s does not get the feed from %s in time", channel.name, relay.channel.name)
             place.direct_until = relay.direct_until = self._loop.time() + DIRECT_SECONDS
             self._dissolve(relay)
 
     def _dissolve(self, place: _Place) -> None:
         """Make the member feed a receiver and all that are below it."""
-        for each in [*place.below]:
+        for each in [*place.below]:  # Each removes itself from the list.
             self._dissolve(each)
         if place.relay is not None:
             place.relay.below.remove(place)
@@ -148,40 +173,65 @@ class RelayTrees:
 
     def heard(self, channel: Channel) -> None:
         """Record that a receiver is responsive, and name a relay to it if the member feeds too many."""
-        if (place := self.places.get(channel)) is None:
+        place = self.places.get(channel)
+        if place is None:
             return
         place.heard_at = self._loop.time()
-        if place.relay is None and not place.below and self._is_fit(place) and (relay := self._vacancy(place)):
-            assert relay.address is not None
-            place.relay = relay
-            relay.below.append(place)
-            channel.request(ATTACH, relay.address, partial(self._on_attached, place, relay))
+
+        # Only a receiver that feeds no other is moved, so no cycle can form.
+        if place.relay is not None or place.below or not self._is_fit(place):
+            return
+        relay = self._vacancy(place)
+        if relay is None:
+            return
+
+        # The place is reserved now, but the member feeds the receiver until it has connected (`_on_attached`).
+        assert relay.address is not None
+        assert relay is not place, "a receiver cannot feed itself"
+        place.relay = relay
+        relay.below.append(place)
+        channel.request(ATTACH, relay.address, partial(self._on_attached, place, relay))
 
     def announce(self, channel: Channel, member: str, status: Status) -> None:
         """Send a status down a receiver's subtree, if it has one and the member feeds it."""
-        if (place := self.places.get(channel)) is not None and place.below and place in self.direct:
-            channel.send(RELAYED_STATUS, RelayedStatus(member, status, dict(self.plan()[1])[channel].below))
+        place = self.places.get(channel)
+        if place is not None and place.below and place in self.direct:
+            _, routes = self.plan()
+            route = dict(routes)[channel]
+            channel.send(RELAYED_STATUS, RelayedStatus(member, status, route.below))
 
     def _is_fit(self, place: _Place) -> bool:
+        """Check whether a receiver may be moved below a relay, or become one."""
         now = self._loop.time()
+
+        # One that is below a relay rarely asks the member for anything, so its silence means nothing.
         is_stalled = place in self.direct and now > place.heard_at + RESPONSIVE_SECONDS
         return place.address is not None and place.direct_until <= now and not is_stalled
 
     def _vacancy(self, place: _Place) -> _Place | None:
         """Return the highest relay with room for a receiver, or None if the member is to feed it."""
+        # The top level has `FANOUT` places. Existing relays have them first, and other responsive receivers the rest.
         roots = [each for each in self.direct if each.tree == place.tree and not each.relay]
         relays = [each for each in roots if each.below]
         others = (each for each in roots if not each.below and self._is_fit(each))
         level = [*islice(chain(relays, others), FANOUT)]
-        while place not in level and (level := [*filter(self._is_fit, level)]):
+
+        # A receiver that has one of those places stays. For any other, the levels are searched from the top, which
+        # keeps the tree shallow. A receiver that is still connecting cannot be a relay yet.
+        while place not in level:
+            level = [each for each in level if self._is_fit(each)]
+            if not level:
+                break
             emptiest = min(level, key=lambda each: len(each.below))
             if len(emptiest.below) < FANOUT:
                 return emptiest
             level = [each for relay in level for each in relay.below if each not in self.direct]
         return None
 
+    @checked_by(_check_trees)
     def _on_attached(self, place: _Place, relay: _Place, is_attached: bool | None) -> None:
-        if place.relay is not relay or place not in self.direct:
+        """Handle a receiver's reply to ATTACH: leave it to its relay, or cancel the move."""
+        if place.relay is not relay or place not in self.direct:  # The trees have changed since the request.
             return
         if is_attached:
             del self.direct[place]
@@ -197,12 +247,13 @@ class RelayTrees:
         """
         if self._plan is None:
             interests = {each.interest.share: each.interest for each in self.places.values()}
-            if interests.keys() != self._divider.interests.keys():
+            if interests.keys() != self._divider.interests.keys():  # Otherwise the divider keeps its cached fragments.
                 self._divider = Divider(interests, self._hot)
             self._plan = self._divider, [(each.channel, self._route(each)) for each in self.direct]
         return self._plan
 
     def _route(self, place: _Place) -> Route:
+        """Return the route of a receiver's subtree, without those that the member still feeds itself."""
         below, interest = [self._route(each) for each in place.below if each not in self.direct], place.interest
         own = {interest.share} if interest.ranges is None else {interest.share, COMMON}
         shares = own.union(*[each.shares for each in below])
@@ -243,11 +294,13 @@ class RelayLinks:
     def forward_status(self, message: RelayedStatus) -> None:
         """Pass a status on."""
         for route in _decode_routes(message.below):
-            if (channel := self._below.get((route.name, route.port))) is not None:
+            channel = self._below.get((route.name, route.port))
+            if channel is not None:
                 channel.send(RELAYED_STATUS, RelayedStatus(message.member, message.status, route.below))
 
     def detach(self) -> None:
         """Stop listening to the relay."""
+        # Clearing it first keeps `_on_closed` from reporting the relay as lost.
         channel, self.relay = self.relay, None
         if channel is not None:
             channel.close()
@@ -263,11 +316,15 @@ class RelayLinks:
     def ask_barrier(self, relay: Channel, done: Callable[[Confirmed], None], ask_member: Callable[[], None]) -> None:
         """Pass the relay's confirmation of a barrier to `done`, or call `ask_member` if there is none in time."""
         loop = self._lifetime.loop
+
+        # A relay that has just failed would probably delay this barrier too.
         if loop.time() < self._direct_until:
             ask_member()
             return
 
         def replied(reply: Confirmed | None) -> None:
+            # Both the reply and the timer lead here, and the first cancels the other. A refusal may be the relay's own
+            # problem, so only the member's counts.
             timer.cancel()
             relay.forget(number)
             if reply is not None and reply.refusal is None:
@@ -276,22 +333,26 @@ class RelayLinks:
                 self._direct_until = loop.time() + DIRECT_SECONDS
                 ask_member()
 
-        number, timer = relay.request(BARRIER, 0, replied), loop.call_later(BARRIER_SECONDS_MAX, replied, None)
+        number = relay.request(BARRIER, 0, replied)
+        timer = loop.call_later(BARRIER_SECONDS_MAX, replied, None)
         relay.flush()
 
     def _on_adopt(self, channel: Channel, port: int, reply: Reply) -> None:
+        """Accept a receiver below this relay. Its name and port are how routes refer to it."""
         if self._lifetime.running:
             self._below[channel.name, port] = channel
             channel.on_closed.append(self._on_closed)
         reply(self._lifetime.running)
 
     def _on_attach(self, member: Channel, relay: Peer, reply: Reply) -> None:
+        """Connect to the relay that the member has named, unless another attempt is under way."""
         if self._lifetime.running and (self._attaching is None or self._attaching.done()):
             self._attaching = self._lifetime.spawn(self._attach(relay, reply))
         else:
             reply(False)
 
     async def _attach(self, relay: Peer, reply: Reply) -> None:
+        """Connect to a relay, and tell the member whether it may stop feeding this node."""
         channel, is_adopted, port = None, False, self.address.port if self.address else 0
         try:
             async with asyncio.timeout(_ATTACH_SECONDS_MAX):
@@ -300,6 +361,7 @@ class RelayLinks:
         except OSError as error:
             logger.info("could not connect to the relay %s: %r", relay.name, error)
         finally:
+            # This also runs on cancellation, so that no channel stays open, and the member always gets its reply.
             if channel is not None and is_adopted:
                 self.detach()
                 self.relay = channel
@@ -309,6 +371,7 @@ class RelayLinks:
             reply(is_adopted)
 
     def _on_closed(self, channel: Channel) -> None:
+        """Handle the end of a channel to the relay, or to a receiver below this one."""
         if channel is self.relay:
             self._on_lost()
         else:

@@ -58,8 +58,9 @@ def _merged(ranges: KeyRanges) -> tuple[tuple[bytes, bytes], ...]:
     """Return the same keys as the fewest ranges, in key order."""
     merged: list[tuple[bytes, bytes]] = []
     for low, high in sorted(ranges):
-        if merged and low <= merged[-1][1]:
-            merged[-1] = merged[-1][0], max(high, merged[-1][1])
+        if merged and low <= merged[-1][1]:  # It overlaps or touches the previous range.
+            previous_low, previous_high = merged[-1]
+            merged[-1] = previous_low, max(high, previous_high)
         elif low < high:
             merged.append((low, high))
     return tuple(merged)
@@ -84,7 +85,7 @@ class Interest(msgspec.Struct, array_like=True, frozen=True, dict=True):
     @cached_property
     def share(self) -> int:
         """Return the name of this interest's share."""
-        return int.from_bytes(hashlib.sha256(encode(self)).digest()[:8]) | 1
+        return int.from_bytes(hashlib.sha256(encode(self)).digest()[:8]) | 1  # An odd name is never `COMMON`.
 
     def __or__(self, other: Interest) -> Interest:
         """Return the narrowest interest that includes both."""
@@ -101,10 +102,16 @@ def events_in(shares: dict[int, Raw], interest: Interest) -> list[Event]:
     """Return a receiver's events from the shares that `Divider.divide` has made for its interest, among others."""
     if interest.ranges is None:
         return decode_events(shares[interest.share])
-    events = decode_events(shares[COMMON])
-    if (own := shares.get(interest.share)) is None:
-        return events
-    return sorted({each.position: each for each in events + decode_events(own)}.values(), key=attrgetter("position"))
+
+    # A share without writes is left out.
+    common = decode_events(shares[COMMON])
+    own = shares.get(interest.share)
+    if own is None:
+        return common
+
+    # An event in both has the common writes in its own version too, so that one wins.
+    by_position = {each.position: each for each in common + decode_events(own)}
+    return sorted(by_position.values(), key=attrgetter("position"))
 
 
 class HotKeys:
@@ -121,12 +128,16 @@ class HotKeys:
             writes = []
             for write in event.writes:
                 key, value, kind = write
+
+                # A key is hot from its second long value on. System keys are always sent.
                 if len(value) > SHORT_BYTES_MAX and key >= FIRST_TABLE:
                     if not (key in young or key in older) or len(value) > HOT_BYTES_MAX:
                         write = key, WITHHELD, kind
                     young.add(key)
                 writes.append(write)
             copies.append(replace(event, writes=writes))
+
+        # Dropping a whole generation bounds the memory without any work per key.
         if len(young) > HOT_KEYS_MAX:
             self._young, self._older = set(), young
         return copies
@@ -143,19 +154,24 @@ class Divider:
         self.interests = interests
         self._hot = hot
         self._whole = [share for share, each in interests.items() if each.ranges is None]
+
+        # The ends of all ranges cut the keys into intervals, so one binary search finds all shares that want a key.
         ranges = [(share, *pair) for share, each in interests.items() for pair in _merged(each.ranges or ())]
         self._edges = edges = sorted({edge for _, low, high in ranges for edge in (low, high)})
         self._owners: list[list[int]] = [[] for _ in range(len(edges) + 1)]  # of the keys below each edge, and above
         for share, low, high in ranges:
             for place in range(bisect_right(edges, low), bisect_right(edges, high)):
                 self._owners[place].append(share)
-        self._fragments: dict[int, dict[int, bytes]] = {}
+        self._fragments: dict[int, dict[int, bytes]] = {}  # by Raft index, then by share
 
     def divide(self, events: list[Event]) -> dict[int, Raw]:
         """Return the encoded shares of a batch of small events. That of ranges without any write is left out."""
         dealt: defaultdict[int, list[Event]] = defaultdict(list)
         for share in self._whole:
             dealt[share] = self.select(events, share)
+
+        # The interests in ranges are served in one pass. The last event goes out even without writes, in the common
+        # share, because it moves the receivers' frontiers.
         if len(self._whole) < len(self.interests):
             last = events[-1]
             for event in events:
@@ -172,10 +188,15 @@ class Divider:
         dealt: dict[int, list[Write]] = {COMMON: []}
         for write in writes:
             key = write[0]
+
+            # A system key goes to every share that exists so far, unless only the journal needs it.
             if key < FIRST_TABLE:
-                for each in () if key.startswith(JOURNAL_ONLY) else dealt.values():
-                    each.append(write)
+                if not key.startswith(JOURNAL_ONLY):
+                    for each in dealt.values():
+                        each.append(write)
                 continue
+
+            # A new share begins with the system writes so far, which keeps the order of the writes.
             for share in owners[bisect_right(edges, key)]:
                 if share in dealt:
                     dealt[share].append(write)
@@ -185,9 +206,13 @@ class Divider:
 
     def select(self, events: list[Event], share: int) -> list[Event]:
         """Return one share of a batch of small events. This and the next methods raise KeyError for an unknown one."""
-        if (interest := self.interests[share]).ranges is None:
+        interest = self.interests[share]
+        if interest.ranges is None:
             return events if interest.has_values else self._hot.withhold(events)
-        return [own for each in events if (own := self.part(each, share)).writes or each is events[-1]]
+
+        # The last event stays even without writes, because it moves the receiver's frontier.
+        parts = [self.part(each, share) for each in events]
+        return [each for each in parts if each.writes or each is parts[-1]]
 
     def part(self, event: Event, share: int) -> Event:
         """Return one share of a part of a large event. Only ranges reduce it."""
@@ -203,7 +228,9 @@ class Divider:
         """
         if self.interests[share].ranges is None:
             return load(index)
-        if (packed := self._fragments.get(index)) is None:
+
+        packed = self._fragments.get(index)
+        if packed is None:
             if len(self._fragments) >= _FRAGMENTS_KEPT:
                 del self._fragments[next(iter(self._fragments))]
             dealt = self._deal(decode_writes(load(index)))

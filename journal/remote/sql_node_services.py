@@ -68,6 +68,7 @@ class SqlNodeServices:
         return next((peer for peer in self._granting() if peer.name == self._replica.leader_name), None)
 
     def _granting(self) -> list[Peer]:
+        """Return the peers that would grant job leases as leader: the full members that serve no SQL."""
         transport = self._replica.transport
         return [peer for peer in transport.peers if not (peer.witness or transport.runs_sql_at(peer.name))]
 
@@ -77,8 +78,12 @@ class SqlNodeServices:
         return self._is_leading() and (self._monotonic() > self._held_until or not self._granting())
 
     def _is_leading(self) -> bool:
+        """Check whether this member holds the leader lease. In a new term, also begin the wait for older grants."""
         replica = self._replica
-        if replica.reads.has_lease and self._term != (term := replica.consensus.raftCurrentTerm):
+        term = replica.consensus.raftCurrentTerm
+
+        # The previous leader may have granted a lease just before its own ended, to a node that this one does not know.
+        if replica.reads.has_lease and self._term != term:
             self._term, self._holder, self._held_until = term, None, self._monotonic() + JOB_LEASE_SECONDS
         return replica.reads.has_lease
 
@@ -88,11 +93,12 @@ class SqlNodeServices:
         if not self._is_leading():
             reply(None)
         elif self._replica.transport.runs_sql:
-            reply(False)
+            reply(False)  # This leader runs the jobs itself.
         elif channel is self._holder or now > self._held_until:
             self._holder, self._held_until = (channel, now + JOB_LEASE_SECONDS) if is_wanted else (None, 0.0)
             reply(True)
         else:
+            # Without a holder, this leader is still waiting for its predecessor's grant to end.
             reply(None if self._holder is None else False)
 
 
@@ -125,9 +131,10 @@ class JobLease:
         try:
             while True:
                 leader = self._leader()
-                if self._channel is not None and (
-                    self._channel.is_closed or self._channel.name != (leader and leader.name)
-                ):
+                leader_name = None if leader is None else leader.name
+
+                # A lease belongs to its channel, and cannot be renewed on another.
+                if self._channel is not None and (self._channel.is_closed or self._channel.name != leader_name):
                     self._give_up()
                 if leader is not None:
                     await self._ask(leader)
@@ -136,6 +143,7 @@ class JobLease:
             self._give_up()
 
     async def _ask(self, leader: Peer) -> None:
+        """Ask the leader once for the lease. A lease that is not renewed simply runs out."""
         was_held = self.is_held
         try:
             self._channel = self._channel or await self._endpoint.connect(leader)
@@ -144,13 +152,19 @@ class JobLease:
         except OSError:  # also while no node can be in charge
             self.refused_since = math.inf
             return
-        self.refused_since, self.refused_at = math.inf if is_granted else min(self.refused_since, sent_at), sent_at
+
+        # The lease counts from the request, so it ends here before it ends at the leader.
+        self.refused_at = sent_at
         if is_granted:
+            self.refused_since = math.inf
             self._held_until = sent_at + JOB_LEASE_SECONDS
             if not was_held:
                 logger.info("this node now runs the cluster-wide jobs")
+        else:
+            self.refused_since = min(self.refused_since, sent_at)
 
     def _give_up(self) -> None:
+        """Stop using the lease, and only then return it, so that another node can have it without waiting."""
         channel, self._channel = self._channel, None
         self._held_until, self.refused_since = -math.inf, math.inf
         if channel is not None:

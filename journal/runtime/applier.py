@@ -30,6 +30,7 @@ from typing import NamedTuple
 
 from journal.errors import DamagedHistory
 from journal.event import Block, EntryKind, Fragment, Outcome, Verdict, decode_entry
+from journal.invariants import Check, checked_by
 from journal.proposals.pending import Callback, Ordered
 from journal.reads.in_flight import InFlight
 from journal.runtime.core import Core
@@ -142,6 +143,16 @@ class Applier:
 
     # ---- applying ---------------------------------------------------------------------------------------------------
 
+    def _check_apply(self) -> Check:
+        index_before, before = self.index, self._machine.frontier
+        yield
+        after = self._machine.frontier
+        assert self.index >= index_before, "an entry would be applied twice"
+        assert after.position >= before.position, "the frontier has gone back"
+        assert (after.position > before.position) == (after.commit_ts > before.commit_ts), "timestamps follow positions"
+        assert all(index > self.index for index in self._queue.ordered), "an applied batch could be answered again"
+
+    @checked_by(_check_apply)
     def apply(self) -> None:
         """Apply the entries that are committed and locally durable, a bounded number per event loop iteration."""
         # A catch-up or a repair can take hours. A member of a cluster completes its start meanwhile, and its strong
@@ -216,6 +227,19 @@ class Applier:
         if not self._membership.is_alone or (self._consensus.is_leader and self.index == limit == self._log.last_index):
             self._lifetime.ready.set_result(None)
 
+    def _check_apply_entry(self, index: int, ordered: Ordered | None) -> Check:
+        consensus, machine = self._consensus, self._machine
+        assert index == self.index + 1, "entries are applied in order"
+        assert index <= max(consensus.committed_index, consensus.fast_commit_index()), "the entry is not committed"
+        assert index <= self._log.durable_index, "the entry is not on this node's disk"
+        assert self._log.term_of(index) >= self.term, "terms never decrease along the log"
+        assert not self.is_suspended, "a feed or a repair is working on the events"
+        assert self._large is None, "the entry would overtake a large event"
+        yield
+        is_published = machine.frontier.position == machine.adjudicator.position
+        assert is_published or self._large is not None, "a verdict has preceded its event"
+
+    @checked_by(_check_apply_entry)
     def _apply_entry(self, index: int, ordered: Ordered | None) -> bool:
         """Apply one entry and return whether it was a fragment.
 

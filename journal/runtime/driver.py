@@ -22,6 +22,7 @@ from collections.abc import Callable
 from journal.environment import Synchronizer
 from journal.errors import NodeFatal
 from journal.histogram import Histogram
+from journal.invariants import Check, checked_by
 from journal.proposals.group_commit import GroupCommit, Wait
 from journal.raft.commit_notification import CommitNotification
 from journal.runtime.applier import Applier
@@ -298,6 +299,13 @@ class Driver:
         """Return whether nothing has been written recently, so that `disk_seconds` is stale."""
         return not self.is_synchronizing and self._monotonic() - self._synchronizing_since > _RECENT_SECONDS
 
+    def _check_write(self, *, may_block: bool) -> Check:
+        assert not self.is_synchronizing, "at most one fsync is in flight"
+        assert self._log.dirty, "the fsync would have nothing to store"
+        yield
+        assert self.is_synchronizing == self._log.dirty, "the log is dirty exactly until its fsync has ended"
+
+    @checked_by(_check_write)
     def _write(self, *, may_block: bool) -> None:
         """Flush the log and start an fsync. Queued messages are released when it completes, which may be inline.
 
@@ -315,6 +323,12 @@ class Driver:
             self.is_synchronizing = True
             self._synchronizing_since = began
 
+    def _check_synchronized(self, error: OSError | None) -> Check:
+        assert self.is_synchronizing, "an fsync has ended twice"
+        yield
+        assert error is None or not self._lifetime.running, "a failed fsync must stop the node"
+
+    @checked_by(_check_synchronized)
     def _synchronized(self, error: OSError | None) -> None:
         """Handle the end of a background fsync: release the messages that waited for it, and continue the loop."""
         self.is_synchronizing = False
@@ -347,6 +361,12 @@ class Driver:
             return
         self.run_iteration()
 
+    def _check_release(self) -> Check:
+        assert not self.is_synchronizing, "messages would leave before the fsync has ended"
+        yield
+        assert self._log.durable_index == self._log.last_index, "the next tick would count an entry that is not durable"
+
+    @checked_by(_check_release)
     def _release(self) -> None:
         """Mark the written entries as durable and send the messages that depend on them."""
         queue = self._queue

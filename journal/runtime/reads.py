@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from journal.event import Block, EntryKind, LockStrength, Outcome, Proposal, Verdict, decode_entry
 from journal.histogram import Histogram
+from journal.invariants import Check, checked_by
 from journal.reads.barriers import ReadBarriers
 from journal.reads.closed_timestamp import ClosedTimestamp
 from journal.reads.in_flight import ENTRIES_MAX, REFERENCED, Accept, Entry, ReadCallback
@@ -135,6 +136,12 @@ class Reads:
         nearby = [name for name in holders if transport.region_of(name) == transport.region]
         return next(filter(transport.is_connected, nearby), None)
 
+    def _check_in_flight(self, term: int, index: int) -> Check:
+        assert index > self._applier.index, "the entry has been applied"
+        entry = yield
+        assert entry is None or entry.source == index, "the entries in flight are out of step with the applier"
+
+    @checked_by(_check_in_flight)
     def _in_flight(self, term: int, index: int) -> Entry | None:
         """Return the unapplied entry (term, index) if a read can wait by key for all entries up to it, or else None."""
         applier, log, consensus = self._applier, self._log, self._consensus
@@ -220,6 +227,13 @@ class Reads:
 
     # ---- publishing closed timestamps -------------------------------------------------------------------------------
 
+    def _check_close_time(self) -> Check:
+        closed_us = yield
+        if closed_us:
+            assert self._consensus.is_leader, "only a leader can promise anything about later entries"
+            assert self._clock.present_us >= closed_us, "a later batch could get a timestamp that is closed"
+
+    @checked_by(_check_close_time)
     def close_time(self) -> int:
         """Promise that no later commit will have a timestamp at or before the current time, and return that time.
 

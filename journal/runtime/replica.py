@@ -213,6 +213,7 @@ class Replica:
         self.transport.region, self.transport.node_id = settings.region, settings.node
         self.transport.window_us = settings.window_us
         self.transport.runs_sql = settings.runs_sql and not settings.witness
+
         self.consensus = Consensus(
             environment,
             self.log,
