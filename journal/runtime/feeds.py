@@ -283,7 +283,7 @@ class Feeds:
         if self._joins and own is not None and own.voter:
             raise StillVoter(
                 f"{self._settings.name} is a voting member, but its data directory was empty, so its Raft state is "
-                f"lost. Remove it from the cluster and add it again"
+                "lost. Its fleet replaces it with a new member"
             )
 
         # The order is what makes a crash safe: the events, then the snapshot, then the Raft log, and last the marker.

@@ -23,15 +23,15 @@ from random import Random
 import psycopg
 import uvloop
 
-from deploy.server.config import load
 from deploy.server.node.server import Node
-from deploy.server.sandbox.local_cluster import LocalCluster
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from loadtest.regions.join import FILLED_TABLE
 from loadtest.regions.measure import TABLES
 from storage.catalog.objects import Table
 from storage.encoding.keys import KeyColumn, key_encoder, prefix
 from storage.encoding.rows import encode_row
+from tests.local_cluster import LocalCluster
+from tests.member import load_member
 
 UNDECIDED_MAX = 256
 ROUND_EVENTS = 20_000
@@ -46,7 +46,7 @@ async def run(directory: Path, events: int) -> None:
         cluster = LocalCluster.make(directory, settings={"leader_preferred": "n1"})
     else:
         cluster = LocalCluster.open(directory)
-    nodes = [Node(load(directory / place.name / "boreal.toml", {}, {})) for place in cluster.nodes]
+    nodes = [Node(load_member(directory / place.name / "boreal.toml", {}, {})) for place in cluster.nodes]
     async with contextlib.AsyncExitStack() as stack:
         await asyncio.gather(*(node.start() for node in nodes))
         for node in nodes:  # the leader stops last
