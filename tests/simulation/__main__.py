@@ -3,6 +3,7 @@
 --seed N             Run one seed and print its trace and result.
 --story NAME         Run a scenario from docs/internals/failure-scenarios.md. Add --seed to use a different seed.
 --from A --count N   Run N seeds starting at A. Print one line per failed seed, then totals.
+--mutants [NAME ...] Print how many seeds detect each injected defect, and whether an assertion or a check does.
 --hashes             With --from and --count, print a hash of each seed's --seed output. A change that only
                      moves code leaves every hash unchanged.
 """
@@ -16,7 +17,7 @@ import time
 from collections import Counter
 from dataclasses import replace
 
-from tests.simulation.mutants import MUTANTS, Mutant, seeds_needed
+from tests.simulation.mutants import MUTANTS, Mutant, is_assertion, seeds_needed, without_assertions
 from tests.simulation.run import ONE_REGION, SCALE_OUT, SQL, Plan, Result, run_seed
 from tests.simulation.scale_out_mutants import SCALE_OUT_MUTANTS
 from tests.simulation.stories import SEED, STORIES, run_story
@@ -30,13 +31,18 @@ def main() -> int:
     parser.add_argument("--from", dest="first", type=int, default=1, help="first of many seeds")
     parser.add_argument("--count", type=int, default=100, help="how many")
     parser.add_argument("--seconds", type=float, help="virtual seconds under faults")
-    parser.add_argument("--mutants", action="store_true", help="count the seeds that catch each mutant")
+    known = MUTANTS | SCALE_OUT_MUTANTS
+    parser.add_argument("--mutants", nargs="*", metavar="NAME", help="show what stops these mutants, or all")
     parser.add_argument("--sql", action="store_true", help="clients speak SQL to the members")
     parser.add_argument("--region", action="store_true", help="like --sql, with all nodes in one region")
     parser.add_argument("--scale-out", action="store_true", help="stateless gateways, storage nodes, tiny ranges")
     parser.add_argument("--hashes", action="store_true", help="print the hash of each seed's output")
     arguments = parser.parse_args()
     if arguments.mutants:
+        if unknown := [name for name in arguments.mutants if name not in known]:
+            parser.error(f"there is no mutant {unknown[0]}; choose from {', '.join(known)}")
+        return _mutants({name: known[name] for name in arguments.mutants})
+    if arguments.mutants is not None:
         return _mutants(SCALE_OUT_MUTANTS if arguments.scale_out else MUTANTS)
     if arguments.story:
         print(run_story(arguments.story, SEED if arguments.seed is None else arguments.seed))
@@ -79,12 +85,27 @@ def _text(result: Result) -> str:
 
 
 def _mutants(mutants: dict[str, Mutant]) -> int:
-    missed = 0
+    """Print what stops each mutant first, and the totals. Return 1 if one is missed, with or without assertions."""
+    totals: Counter[str] = Counter()
     for name, mutant in mutants.items():
-        count, what = seeds_needed(mutant)
-        missed += not count
-        print(f"{name:28} {count or 'missed':>6} from seed {mutant.first_seed:<4} {what}", flush=True)
-    return 1 if missed else 0
+        count, problem = seeds_needed(mutant)
+        if not count:
+            stopped_by = "missed"
+        elif is_assertion(problem):
+            stopped_by = "assertion"
+        else:
+            stopped_by = "check"
+        totals[stopped_by] += 1
+        print(f"{name:28} {stopped_by:9} {count:>3} from seed {mutant.first_seed:<4} {problem}", flush=True)
+
+        if stopped_by == "assertion":
+            is_detected, report = without_assertions(name)
+            totals["missed"] += not is_detected
+            print(f"  without assertions: {report}", flush=True)
+
+    print(f"stopped first by an assertion: {totals['assertion']}, by a check: {totals['check']}")
+    print(f"missed: {totals['missed']}")
+    return 1 if totals["missed"] else 0
 
 
 if __name__ == "__main__":

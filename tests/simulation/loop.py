@@ -27,6 +27,8 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any
 
+from tests.simulation.assertions import FailedAssertion, failed_assertion
+
 _process: contextvars.ContextVar[Process | None] = contextvars.ContextVar("simulated_process", default=None)
 
 
@@ -88,6 +90,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         self._stopping = False
         self._tasks: list[tuple[asyncio.Task[Any], Process | None]] = []
         self._tasks_max = 256
+        self._failed_assertion: FailedAssertion | None = None
         self._executor_seconds = executor_seconds
         self.steps = 0
         self.errors: list[tuple[str, str, BaseException | None]] = []
@@ -182,6 +185,14 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         self._ready.extend((handle, process) for handle in process.deferred)
         process.deferred.clear()
 
+    def note_error(self, error: BaseException | None, process: Process | None) -> None:
+        """End the run after this callback if `error` comes from a failed assertion of the production code.
+
+        A process that was killed in the middle of a callback runs on without its disk, so its errors mean nothing.
+        """
+        if self._failed_assertion is None and (process is None or process.alive):
+            self._failed_assertion = failed_assertion(error)
+
     def failures(self) -> list[tuple[str, BaseException]]:
         """Return (process name, exception) for each unretrieved task exception in a live process."""
         found = []
@@ -200,6 +211,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         Raises:
             Deadlock: Nothing is scheduled and the future is not done.
             OutOfTime: The future is not done within `seconds_max` virtual seconds.
+            FailedAssertion: An assertion of the production code has failed, even if that code has caught the error.
         """
         task = asyncio.ensure_future(future, loop=self)
         deadline = self._now + seconds_max
@@ -234,7 +246,15 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
                 process.deferred.append(handle)
                 return
         self.steps += 1
+        task = getattr(handle._callback, "__self__", None)  # type: ignore[attr-defined]
         handle._run()
+
+        # Reading the attribute does not count as retrieving the exception, which `failures` may still report.
+        if isinstance(task, asyncio.Task) and task._exception is not None:
+            self.note_error(task._exception, process)
+        if self._failed_assertion is not None:
+            raise self._failed_assertion
+
         if process is not None and self.after_step is not None:
             self.after_step(process)
 
@@ -277,3 +297,4 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         if not self._closed and (process is None or process.alive):
             name = "-" if process is None else process.name
             self.errors.append((name, str(context.get("message")), context.get("exception")))
+            self.note_error(context.get("exception"), process)

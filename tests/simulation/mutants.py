@@ -3,11 +3,16 @@
 A check that never fails proves nothing. Every safety argument in journal/PROOFS.md therefore has a mutant here that
 breaks it by replacing one method, and a test counts the seeds until a check fails (`seeds_needed`). Add a mutant with
 every new argument. If a check is weakened, a mutant survives and its test fails.
+
+An assertion of the production code may stop a mutant before any check sees it. Such a mutant is run again without
+assertions (`without_assertions`), so that it still tests the checks.
 """
 
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -39,6 +44,7 @@ from journal.runtime.leases import ReadLeases
 from journal.runtime.members import Members
 from journal.value_chunks import PIECE, ChunkAssembler
 from storage.mvcc.store import VersionedStore
+from tests.simulation.assertions import ROOT, FailedAssertion
 from tests.simulation.run import SQL, Plan, run_seed
 
 CRASHES = Plan(fault_pause_seconds=0.1, faults=("crash", "crash_all", "slow_disk"))
@@ -106,6 +112,30 @@ def seeds_needed(mutant: Mutant) -> tuple[int, str]:
             if result.problems:
                 return count + 1, result.problems[0]
     return 0, ""
+
+
+def is_assertion(problem: str) -> bool:
+    """Check whether a run's problem is a failed assertion of the production code, and not the finding of a check."""
+    return problem.startswith(FailedAssertion.__name__)
+
+
+def without_assertions(name: str) -> tuple[bool, str]:
+    """Run a mutant under `python -O`, which removes all assertions. Return (whether it was detected, the report)."""
+    command = [sys.executable, "-O", "-m", "tests.simulation", "--mutants", name]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    return done.returncode == 0, done.stdout.partition("\n")[0] or done.stderr
+
+
+def require_detection(name: str, mutant: Mutant) -> None:
+    """Fail unless the mutant is detected, also without assertions. Print what has stopped it."""
+    count, problem = seeds_needed(mutant)
+    assert count, f"{mutant.what}, and {mutant.seeds_max} seeds did not notice"
+    print(f"{name}: {mutant.what}: caught by seed {mutant.first_seed + count - 1}: {problem}")
+
+    if is_assertion(problem):
+        is_detected, report = without_assertions(name)
+        print(f"without assertions: {report}")
+        assert is_detected, f"{mutant.what}, and only an assertion noticed: {report}"
 
 
 # ---- adjudication ---------------------------------------------------------------------------------------------------

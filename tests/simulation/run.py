@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
+import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -24,13 +25,14 @@ from zlib import crc32
 from pysyncobj.node import Node
 
 from journal.adjudication import generations
+from journal.runtime.lifecycle import Lifetime
 from tests.checker.history import Transaction
 from tests.simulation.changes import ChangeConsumer
 from tests.simulation.checks import check_history, check_logs
 from tests.simulation.cluster import GEOGRAPHIES, Cluster, SimulatedNode
 from tests.simulation.history import History
 from tests.simulation.lists import LIST_SCHEMA, ListClient
-from tests.simulation.loop import Process, SimulatedLoop
+from tests.simulation.loop import Process, SimulatedLoop, current_process
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.raftcheck import RaftObserver
 from tests.simulation.range_faults import RangeFaults
@@ -128,6 +130,27 @@ class _Trace:
 
 
 @contextmanager
+def _handled_errors_noted() -> Iterator[None]:
+    """Show the loop the errors that stop a node or are only logged, in case an assertion has caused one."""
+    fail = Lifetime.fail
+
+    def note(error: BaseException | None) -> None:
+        loop = asyncio._get_running_loop()
+        if isinstance(loop, SimulatedLoop):
+            loop.note_error(error, current_process())
+
+    def noting_fail(self: Lifetime, error: BaseException) -> None:
+        note(error)
+        fail(self, error)
+
+    def noting_log(self: logging.Logger, *arguments: object, exc_info: object = None, **options: object) -> None:
+        note(exc_info if isinstance(exc_info, BaseException) else sys.exception())
+
+    with patch.object(Lifetime, "fail", noting_fail), patch.object(logging.Logger, "error", noting_log):
+        yield
+
+
+@contextmanager
 def deterministic_world() -> Iterator[None]:
     """Make pysyncobj deterministic and disable logging, which the trace replaces.
 
@@ -139,7 +162,7 @@ def deterministic_world() -> Iterator[None]:
     level = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:
-        with patch.multiple(generations, GENERATION_RECORDS=5, GENERATION_KEYS=30):
+        with patch.multiple(generations, GENERATION_RECORDS=5, GENERATION_KEYS=30), _handled_errors_noted():
             yield
     finally:
         logging.disable(level)

@@ -1,6 +1,6 @@
 """Mutation tests of the simulation's checks, using the mutants in `mutants.py`.
 
-Goal: each defect is detected within its seed limit.
+Goal: each defect is detected within its seed limit, and the checks detect it without the help of assertions.
 
 Method: run seeds until a check fails, and print how many were needed (`pytest -rP`, or `python -m tests.simulation
 --mutants`). Mutants that need many seeds run only in `make release-check`.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.mutants import MUTANTS, seeds_needed
+from tests.simulation.mutants import MUTANTS, require_detection
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +44,4 @@ SLOW = {
     ],
 )
 def test_mutant_is_caught(name: str) -> None:
-    mutant = MUTANTS[name]
-    count, what = seeds_needed(mutant)
-    print(f"{name}: {mutant.what}: caught by seed {count}: {what}")
-    assert count, f"{mutant.what}, and {mutant.seeds_max} seeds did not notice"
+    require_detection(name, MUTANTS[name])

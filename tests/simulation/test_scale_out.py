@@ -17,7 +17,7 @@ from dataclasses import replace
 import pytest
 
 from storage.optimizations import ENABLED
-from tests.simulation.mutants import seeds_needed
+from tests.simulation.mutants import require_detection
 from tests.simulation.run import SCALE_OUT, run_seed
 from tests.simulation.scale_out import FEED_COUNTS, LIMITS
 from tests.simulation.scale_out_mutants import SCALE_OUT_MUTANTS
@@ -120,10 +120,7 @@ def test_seed(seed: int) -> None:
     [pytest.param(name, marks=() if name in QUICK_MUTANTS else pytest.mark.release) for name in SCALE_OUT_MUTANTS],
 )
 def test_mutant_is_caught(name: str) -> None:
-    mutant = SCALE_OUT_MUTANTS[name]
-    count, what = seeds_needed(mutant)
-    print(f"{name}: {mutant.what}: caught by seed {mutant.first_seed + count - 1}: {what}")
-    assert count, f"{mutant.what}, and {mutant.seeds_max} seeds did not notice"
+    require_detection(name, SCALE_OUT_MUTANTS[name])
 
 
 @pytest.mark.release
