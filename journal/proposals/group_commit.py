@@ -107,7 +107,7 @@ class GroupCommit:
         Args:
             committing: Number of proposals that are queued, or ordered but not yet applied.
         """
-        # The estimate rises at once and falls slowly, because each fsync sees only some of the active clients.
+        # The estimate rises immediately and falls slowly, because each fsync sees only some of the active clients.
         self.concurrent = max(committing, self.concurrent - self.concurrent * _DECAY)
 
     def applied(self, seconds: float) -> None:

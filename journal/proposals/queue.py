@@ -175,7 +175,9 @@ class ProposalQueue:
             assert not self._transfer.holding, "the successor could never reach the end of the log"
             proposals, callbacks, _ = self._batch
             assert len(callbacks) == len(proposals or ()), "a verdict would go to the wrong proposer"
-            assert len(callbacks) == 1 or not any(each.fragments for each in proposals or ()), "a large one is alone"
+            assert len(callbacks) == 1 or not any(each.fragments for each in proposals or ()), (
+                "a large event is not alone"
+            )
 
     @checked_by(_check_next_entry)
     def next_entry(self) -> bytes | None:
@@ -258,7 +260,7 @@ class ProposalQueue:
         return encode_block(self._settings.node, timestamp, data, [], conclusion=conclusion)
 
     def _check_on_ordered(self, index: int, term: int) -> Check:
-        assert (term, index) == self._consensus.last(), "the entry is not the last of the log"
+        assert index > self._consensus.committed_index, "the entry could be applied before its callbacks are known"
         _, _, timestamp = self._batch
         assert all(each.timestamp < timestamp for each in self.ordered.values()), "batch timestamps only grow"
         yield

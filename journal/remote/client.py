@@ -453,7 +453,7 @@ class JournalClient:
         refusal, position = reply.refusal, reply.position
 
         # A refusal is retried for as long as a failover takes. If no member has been ready for that long already, the
-        # reads fail at once.
+        # reads fail immediately.
         has_time = links.lost_ticks * TICK_SECONDS < LEADER_SECONDS_MAX and self.lifetime.running
         if refusal is not None and has_time and loop.time() < deadline:
             links.refresh()

@@ -158,7 +158,7 @@ class Commits:
         elif self._receiver.expect(channel, position):
             self._answer(request, verdict)
         else:
-            # The verdict has overtaken its events. A session must see its own commit, and a retry that of the winner.
+            # The verdict has preceded its events. A session must see its own commit, and a retry that of the winner.
             self._receiver.wait(position, partial(self._on_waited, request, verdict))
 
     def _on_waited(self, request: _Request, verdict: Verdict, is_reached: bool) -> None:
@@ -286,7 +286,7 @@ class _FragmentSender:
         if not verdict.committed:  # without its proposal, the transaction certainly does not commit
             self._refusal = Verdict(Outcome.NOT_LEADER, reason=verdict.reason) if verdict is _LOST else verdict
 
-        # An ABANDON that had overtaken these fragments would have left them staged.
+        # An ABANDON that had arrived before these fragments would have left them staged.
         if self._is_abandoned:
             self.abandon(self._txid)
         self._send()

@@ -195,7 +195,7 @@ class Links:
             else:
                 await self._use(link, channel)
 
-                # Another member takes over at once. The last statuses may be a second old, so all are asked again.
+                # Another member takes over immediately. The last statuses may be a second old, so all are asked again.
                 link.channel, link.status, link.problem = None, None, "the connection was lost"
                 self._choose()
                 self.refresh()

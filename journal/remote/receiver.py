@@ -308,7 +308,7 @@ class FeedReceiver:
         if began != self._round:
             return
 
-        # The member pushes from here on. Deliveries that have overtaken the page are waiting for their turn.
+        # The member pushes from here on. Deliveries that arrived before the page are waiting for their turn.
         if page.is_last:
             self._live = channel
             self._fetch()
@@ -435,7 +435,7 @@ class FeedReceiver:
             self._in_turn(events[0].position - 1, partial(self._take_events, channel, events))
 
     def _take_events(self, channel: Channel, events: list[Event]) -> None:
-        # A page has overtaken the message. Reading again finds out what is still missing.
+        # A page has included some of these events. Reading again finds out what is still missing.
         if events[0].position != self.frontier.position + 1:
             self._read(channel)
         elif events[0].more:
@@ -532,7 +532,7 @@ class FeedReceiver:
 
     def _check_advance(self, last: Event) -> Check:
         assert not last.more, "the frontier moves only over complete events"
-        assert not self._part, "an event has overtaken the rest of a large one"
+        assert not self._part, "an event has arrived before the rest of a large one"
         assert last.position > self.frontier.position, "an event was delivered twice"
         assert last.commit_ts > self.frontier.commit_ts, "commit timestamps increase with the position"
         yield

@@ -136,7 +136,7 @@ class LogCompactor:
                 await asyncio.sleep(OTHERS_SHARE * (self._loop.time() - began))
             self._events.write_behind()
 
-            # All of this describes one moment. More entries are applied during the fsync, which does not cover them.
+            # These values are taken before the fsync, which does not cover the entries that are applied during it.
             staged_from = self._staged_from()
             state = self.snapshot()
             is_wanted = is_forced or self._log.bytes_kept > self._settings.compact_bytes

@@ -126,7 +126,7 @@ class Members:
         if not reason and change is Change.PROMOTE and not self._consensus.is_caught_up(member.name):
             reason = f"{member.name} has not caught up"
 
-        # This trial rejects an impossible change at once. `changed` gives the reason as a string.
+        # This trial rejects an impossible change immediately. `changed` gives the reason as a string.
         term = self._consensus.raftCurrentTerm
         wanted = changed(self._membership.configuration, change, member, self._settings.name, (term, 0))
         if reason or isinstance(wanted, str):

@@ -271,7 +271,7 @@ class Repair:
             except DamagedHistory:
                 self._take_suspects()
 
-            # After any successful repair, the events are read again at once, because more damage may follow it.
+            # After any successful repair, the events are read again immediately, because more damage may follow it.
             repairs_count = self._files.repairs_count
             for sequence in sorted(self._suspects):
                 await self._repair(sequence)

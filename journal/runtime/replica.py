@@ -447,7 +447,7 @@ class Replica:
             self.events.abandon()
 
     def _on_failure(self, error: NodeFatal) -> None:
-        """Answer all waiters at once, fail a start that is still waiting, and close the replica in the background."""
+        """Answer all waiters, fail a start that is still waiting, and close the replica in the background."""
         reason = "the journal stopped"
         self._answer_all(reason)
         if not self.lifetime.ready.done():
